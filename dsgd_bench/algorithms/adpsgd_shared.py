@@ -38,6 +38,8 @@ from dsgd_bench.spec.search_space import SearchSpace
 @algorithm(
     "adpsgd-shared",
     Facts(
+        display_name="shared AD-PSGD",
+        form_of="adpsgd",
         paper="arXiv:1710.06952",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

@@ -23,6 +23,7 @@ PAPER_TIMES = PaperTimes("allreduce", {1.0: 1.47, 2.0: 2.6, 10.0: 11.51, 100.0: 
 @algorithm(
     "allreduce",
     Facts(
+        display_name="all-reduce",
         paper="arXiv:1706.02677, section 3",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

@@ -32,6 +32,8 @@ from dsgd_bench.spec.ranges import NonNegativeInt, PositiveInt
 @algorithm(
     "allreduce-balanced",
     Facts(
+        display_name="balanced all-reduce",
+        variant_names={"drop_stragglers": "all-reduce without the slow rank"},
         paper="arXiv:1806.02508",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

@@ -33,6 +33,8 @@ from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
 @algorithm(
     "allreduce-bucketed",
     Facts(
+        display_name="bucketed all-reduce",
+        form_of="allreduce",
         paper="arXiv:2006.15704, section 3.2",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

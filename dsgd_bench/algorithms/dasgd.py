@@ -45,6 +45,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
 @algorithm(
     "dasgd",
     Facts(
+        display_name="DASGD",
         paper="arXiv:2309.03754",
         traits={
             "asynchronous",

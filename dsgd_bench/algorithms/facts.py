@@ -364,6 +364,12 @@ class Facts:
     search_space : SearchSpace or callable
         The settings that ``dsgd-bench tune`` searches; by default the learning rate and
         the momentum.
+    display_name : str
+        The name of a built-in algorithm in sentences and figures, as its paper has it.
+    variant_names : mapping
+        Boolean settings that give a built-in algorithm another display name.
+    form_of : str
+        The algorithm whose row a built-in one fills where that algorithm does not run.
     """
 
     paper: str = ""
@@ -419,6 +425,9 @@ class Facts:
     equal_weights: Amount | None = None
     lock_free: bool = False
     pinned_vectors: Amount | None = None
+    display_name: str = ""
+    variant_names: Mapping[str, str] = field(default_factory=dict)
+    form_of: str = ""
 
     def __post_init__(self) -> None:
         for name, values, valid in (

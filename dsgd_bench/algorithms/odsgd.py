@@ -59,6 +59,7 @@ SEARCH_SPACE = SearchSpace(
 @algorithm(
     "odsgd",
     Facts(
+        display_name="OD-SGD",
         paper="arXiv:2005.06728",
         traits={"synchronous", "center", "clipping-adds-momentum"},
         vectors=7,

@@ -46,6 +46,8 @@ from dsgd_bench.spec.ranges import (
 @algorithm(
     "odsgd-colocated",
     Facts(
+        display_name="colocated OD-SGD",
+        form_of="odsgd",
         paper="arXiv:2005.06728, with our placement of the servers",
         traits={"synchronous", "eventually-identical", "extrapolates"},
         vectors=7,

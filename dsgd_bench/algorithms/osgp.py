@@ -83,6 +83,8 @@ def gpu_vectors(setup: Setup) -> int:
 @algorithm(
     "osgp",
     Facts(
+        display_name="OSGP",
+        form_of="sgp",
         paper="arXiv:1811.10792",
         traits={"asynchronous", "push-sum"},
         vectors=vectors,

@@ -74,6 +74,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
 @algorithm(
     "sgp",
     Facts(
+        display_name="SGP",
         paper="arXiv:1811.10792, Algorithm 1",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,

@@ -26,8 +26,10 @@ from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
     seconds_per_epoch,
 )
+from dsgd_bench.analysis.display_names import Entry, name_rows
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import (
@@ -92,6 +94,8 @@ class ConfigSummary:
     below_resolution : bool
         Whether the difference from the reference is smaller than the resolution of the
         times, so that more repeats would not help.
+    display_name : str
+        The name of its row in the answer, which the forms of an algorithm share.
     """
 
     group: RunGroup
@@ -107,6 +111,24 @@ class ConfigSummary:
     significance: Significance | None = None
     more_repeats: int | None = None
     below_resolution: bool = False
+    display_name: str = ""
+
+    @property
+    def trial(self) -> TrialInfo:
+        """The settings and labels of the first run."""
+        return self.group.first.trial
+
+    @property
+    def name(self) -> str:
+        """The `display_name`, or else the label."""
+        return self.display_name or self.algorithm
+
+    @property
+    def has_result(self) -> bool:
+        """False if any run crashed or is unreadable, so that the time is unknown."""
+        return not any(
+            run.status in ("crashed", "unreadable") for run in self.group.rows
+        )
 
     @property
     def is_control(self) -> bool:
@@ -152,6 +174,9 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     summaries = _add_significance(
         [_summarize_config(group, groups, references, varying) for group in groups]
     )
+    names = name_rows([Entry(x.trial, x.algorithm, x.case) for x in summaries])
+    for index, name in enumerate(names):
+        summaries[index] = replace(summaries[index], display_name=name)
     slowed: Counter[tuple[str, str]] = Counter()  # a flat trial has the most workers
     for summary in summaries:
         trial = summary.group.first.trial
@@ -259,7 +284,9 @@ def _summarize_config(
 ) -> ConfigSummary:
     row = group.first
     case_keys = [key for key in varying if not key.startswith(LABEL_PREFIXES)]
-    reference = _find_reference(group, references)
+    is_budget_swept = any(key.startswith(labels.BUDGET_PREFIX) for key in varying)
+    own_keys = () if is_budget_swept else (labels.BUDGET_PREFIX,)
+    reference = _find_reference(group, references, own_keys)
     baseline = _find_baseline(group, groups)
     relative_to_baseline = (
         straggler.measured_slowdown(group, baseline) if baseline else None
@@ -325,13 +352,15 @@ def _find_baseline(group: RunGroup, groups: Sequence[RunGroup]) -> RunGroup | No
     return variants[0] if variants else exact_match
 
 
-def _find_reference(group: RunGroup, references: Sequence[RunGroup]) -> RunGroup | None:
+def _find_reference(
+    group: RunGroup, references: Sequence[RunGroup], own_keys: tuple[str, ...]
+) -> RunGroup | None:
     """Return the reference with the same optimizer, or else the only other candidate.
 
     The fallback is for algorithms that reject the optimizer of the other algorithms
     and therefore run with a different one. A tuned reference has priority, unless
     `group` is untuned and there is an untuned one with its optimizer. Of several tuned
-    references the fastest is used.
+    references the fastest is used. `own_keys` are further settings that may differ.
     """
     exact_match = _find_matching(group, references, ignore=ALGORITHM_PREFIXES)
     if exact_match and group.tuning is None:
@@ -344,9 +373,10 @@ def _find_reference(group: RunGroup, references: Sequence[RunGroup]) -> RunGroup
     similar = [
         candidate
         for candidate in references
-        if _find_matching(group, [candidate], ignore=LABEL_PREFIXES)
+        if _find_matching(group, [candidate], ignore=LABEL_PREFIXES + own_keys)
     ]
     similar = [candidate for candidate in similar if candidate.tuning] or similar
+    similar = [x for x in similar if x.first.trial.accumulation == 1] or similar
     return similar[0] if len(similar) == 1 else None
 
 

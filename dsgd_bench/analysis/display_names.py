@@ -1,114 +1,161 @@
-"""Display names of algorithms: the spelling of their papers, for sentences and figures.
+"""Display names of algorithms and slowdowns, for sentences and figures.
 
-Files for programs keep the labels of `ConfigSummary.algorithm`.
+Each algorithm and kind of slowdown declares its name. Files for programs keep the
+labels of `analysis.labels`.
 """
 
 import re
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.config.standard.benchmark_forms import ROW_NAMES
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.config.naming import failures_label
+from dsgd_bench.slowdowns.kinds import KINDS, NoSlowdown
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.trial import SlowLinksSpec
 
-SHORT_NAMES = ROW_NAMES | {
-    "allreduce-balanced": "balanced all-reduce",
-    "allreduce-bucketed": "bucketed all-reduce",
-    "allreduce-compressed": "compressed all-reduce",
-    "diloco": "DiLoCo",
-    "independent": "no communication",
-    "ssp": "SSP",
-}
-"""The names that differ from the beginning of the algorithm's summary."""
+NO_SLOWDOWN = NoSlowdown.display_name
+
+ACCUMULATION_PART = "accumulation "
+"""The start of the part of a label in which the forms of one row may differ."""
+
+
+class Entry(NamedTuple):
+    """A configuration, with the labels of its algorithm and of its case."""
+
+    trial: TrialInfo
+    label: str
+    case: str
 
 
 def name_kind(kind: str) -> str:
     """Return "AD-PSGD" or "wait-free AD-PSGD"; a plug-in keeps its name."""
-    if kind in SHORT_NAMES:
-        return SHORT_NAMES[kind]
-    if kind not in list(ALGORITHMS):  # a lookup could load a plug-in
-        return kind
-    title = ALGORITHMS[kind].summary.partition(":")[0]
-    name, _, variant = title.removesuffix(" (our extension)").partition(", ")
-    return f"{variant} {name}".strip()
+    is_built_in = kind in list(ALGORITHMS)  # a lookup could load a plug-in
+    return (ALGORITHMS[kind].display_name or kind) if is_built_in else kind
 
 
 def name_label(label: str) -> str:
     """Return "AD-PSGD (ring, lr 0.1)" for the label "adpsgd, ring, lr 0.1"."""
-    kind, _, settings = label.partition(", ")
+    kind, *parts = label.split(", ")
     name = name_kind(kind)
     if name == kind:
         return label
-    return f"{name} ({settings})" if settings else name
+    for setting, variant_name in ALGORITHMS[kind].variant_names.items():
+        if f"{setting} True" in parts:
+            parts.remove(f"{setting} True")
+            name = variant_name
+    return f"{name} ({', '.join(parts)})" if parts else name
 
 
-def name_algorithms(configs: Sequence[ConfigSummary]) -> dict[str, str]:
-    """Return the display name for each `ConfigSummary.algorithm` of one study.
+def name_rows(entries: Sequence[Entry]) -> list[str]:
+    """Return the name of the row of each configuration of one study.
 
-    The names are unique within each condition. They include the learning rate
-    and the warm-up only where these distinguish two rows. An algorithm whose
-    settings follow the node count therefore has one name at all sizes.
+    Under one condition, only an algorithm's accumulations share a name. Names include
+    the learning rate and the warm-up only where these distinguish two rows, so that an
+    algorithm whose settings follow the size or the condition has one row.
     """
-    by_kind: dict[str, list[ConfigSummary]] = {}
-    for config in configs:
-        by_kind.setdefault(config.group.first.trial.algorithm, []).append(config)
-    names = {}
-    for members in by_kind.values():
-        for label, short_label in _shorten_labels(members).items():
-            names[label] = name_label(short_label)
-    return names
+    families: dict[str, dict[int, Entry]] = {}
+    for index, entry in enumerate(entries):
+        families.setdefault(_find_family(entry.trial), {})[index] = entry
+    short_labels: dict[int, str] = {}
+    for family, members in families.items():
+        short_labels |= _shorten_labels(family, members)
+
+    names = [name_label(short_labels[index]) for index in range(len(entries))]
+    without_hashes = [re.sub(r"@[0-9a-f]+", "", name) for name in names]
+    return without_hashes if len(set(without_hashes)) == len(set(names)) else names
 
 
-def without_hashes(names: dict[str, str]) -> dict[str, str]:
-    """Return the names without the hashes of plug-ins, unless two would be equal."""
-    short = {label: re.sub(r"@[0-9a-f]+", "", name) for label, name in names.items()}
-    return short if len(set(short.values())) == len(set(names.values())) else names
+def _find_family(trial: TrialInfo) -> str:
+    """Return the label of the algorithm of which a trial runs a form."""
+    if trial.facts is None:
+        return trial.algorithm
+    variants = [f"{x} True" for x in trial.facts.variant_names if trial.settings.get(x)]
+    return ", ".join([trial.facts.form_of or trial.algorithm, *variants])
 
 
-def with_display_names(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Return the configurations of one study, labelled by `name_algorithms`."""
-    names = without_hashes(name_algorithms(configs))
-    return [replace(config, algorithm=names[config.algorithm]) for config in configs]
-
-
-def _shorten_labels(configs: Sequence[ConfigSummary]) -> dict[str, str]:
-    """Return a shorter label for each label of one kind of algorithm."""
-    variants: dict[tuple[str, ...], list[ConfigSummary]] = {}
-    for config in configs:
-        variants.setdefault(_describe_variant(config), []).append(config)
-
-    sizes = {config.group.first.trial.ranks for config in configs}
-    sized_variants = {
-        (config.group.first.trial.ranks, _describe_variant(config))
-        for config in configs
-    }
-    if len(sized_variants) == len(sizes) and _is_one_row(configs):
-        shared = []
-        for part in _describe_variant(configs[0]):
-            is_shared = all(part in variant for variant in variants)
-            if is_shared and not part.startswith("warmup "):
-                shared.append(part)
-        variants = {tuple(shared): list(configs)}
-
+def _shorten_labels(family: str, entries: Mapping[int, Entry]) -> dict[int, str]:
+    """Return a shorter label for each configuration of one family."""
+    if _is_one_row(list(entries.values())):
+        return dict.fromkeys(entries, _label_row(family, list(entries.values())))
+    variants: dict[tuple[str, ...], list[int]] = {}
+    for index, entry in entries.items():
+        variants.setdefault(_describe_variant(entry), []).append(index)
     short_labels = {}
-    for variant, members in variants.items():
-        is_unique = _is_one_row(members)
-        for config in members:
-            label = config.algorithm
-            short_labels[label] = ", ".join(variant) if is_unique else label
+    for variant, indices in variants.items():
+        is_unique = _is_one_row([entries[index] for index in indices])
+        for index in indices:
+            short_labels[index] = (
+                ", ".join(variant) if is_unique else entries[index].label
+            )
     return short_labels
 
 
-def _describe_variant(config: ConfigSummary) -> tuple[str, ...]:
+def _label_row(family: str, entries: Sequence[Entry]) -> str:
+    """Return the parts that all labels of a row share, without those of its forms."""
+    variants = [_describe_variant(entry) for entry in entries]
+    kind, *parts = variants[0]
+    omitted: tuple[str, ...] = ("warmup ",)
+    has_ballast = any(labels.PARAMETERS_KEY in entry.trial.factors for entry in entries)
+    if has_ballast or any(variant[0] != kind for variant in variants):
+        kind = family.partition(", ")[0]
+    if has_ballast:
+        omitted += ("buckets ", str(entries[0].trial.settings.get(communication.KEY)))
+    shared = [part for part in parts if all(part in variant for variant in variants)]
+    return ", ".join([kind, *(part for part in shared if not part.startswith(omitted))])
+
+
+def _describe_variant(entry: Entry) -> tuple[str, ...]:
     """Return the parts of a label that name the method: kind, settings and groups."""
-    trial = config.group.first.trial
-    groups = labels.format_settings(trial.factors, [labels.GROUP_KEY])
-    own_parts = {*trial.label.split(", "), groups}
-    kind, *parts = config.algorithm.split(", ")
+    groups = labels.format_settings(entry.trial.factors, [labels.GROUP_KEY])
+    own_parts = {*entry.trial.label.split(", "), groups}
+    kind, *parts = entry.label.split(", ")
+    parts = [part for part in parts if not part.startswith(ACCUMULATION_PART)]
     return (kind, *(part for part in parts if part in own_parts))
 
 
-def _is_one_row(configs: Sequence[ConfigSummary]) -> bool:
-    """Return whether no two of the configurations compete under one condition."""
-    return len(split_by_condition(configs)) == len(configs)
+def _is_one_row(entries: Sequence[Entry]) -> bool:
+    """Return whether rivals under one condition differ only in their accumulation."""
+    conditions = {(x.case, x.trial.slowdown) for x in entries}
+    methods = {(x.case, x.trial.slowdown, _describe_variant(x)) for x in entries}
+    forms = {(x.case, x.trial.slowdown, x.trial.accumulation) for x in entries}
+    return len(methods) == len(conditions) and len(forms) == len(entries)
+
+
+def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
+    """Return the display name of each slowdown label, with the label if ambiguous."""
+    names = {trial.slowdown: name_slowdown(trial) for trial in trials}
+    used = list(names.values())
+    return {
+        label: f"{name} ({label})" if used.count(name) > 1 else name
+        for label, name in names.items()
+    }
+
+
+def name_slowdown(trial: TrialInfo) -> str:
+    """Return "one rank 10 times slower", followed by any slow links and failures."""
+    settings = trial.factors
+    kind = settings.get("slowdown.kind", "none")
+    straggler = ""
+    if trial.slow:
+        if kind not in list(KINDS) or not KINDS[kind].display_name:
+            return trial.slowdown
+        count = len(settings.get("slowdown.ranks", ()))
+        ranks = {0: "all ranks", 1: "one rank"}.get(count, f"{count} ranks")
+        straggler = KINDS[kind].display_name.format(
+            factor=settings.get("slowdown.factor", 1),
+            ranks=ranks,
+            on_ranks=f" on {ranks}" if count else "",
+        )
+    failures = failures_label(labels.failure_settings(settings))
+    parts = straggler, read_slow_links(trial).label, failures
+    return ", ".join(filter(None, parts)) or NO_SLOWDOWN
+
+
+def read_slow_links(trial: TrialInfo) -> SlowLinksSpec:
+    """Return the links that a trial slows down in software."""
+    keys = {f"slowdown.links.{name}": name for name in SlowLinksSpec.__struct_fields__}
+    present = keys.keys() & trial.factors.keys()
+    return SlowLinksSpec(**{keys[key]: trial.factors[key] for key in present})

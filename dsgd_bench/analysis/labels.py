@@ -43,6 +43,11 @@ ACCUMULATION_KEY = "compute.accumulation"
 """The micro-batches per step. A trial with one lacks this setting, so that it keeps its
 names beside trials that accumulate."""
 
+PARAMETERS_KEY = "compute.parameters"
+"""The emulated size of the model. A trial without one lacks this setting too."""
+
+BUDGET_PREFIX = "budget."
+
 FAILURES_PREFIX = "failures."
 
 RECOVERY_KEY = "failures.recovery"
@@ -126,7 +131,7 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
             name: _hashable(value)
             for name, value in complete.flat().items()
             if name not in ("seed", "repeat")
-            and (name, value) != (ACCUMULATION_KEY, 1)
+            and (name, value) not in ((ACCUMULATION_KEY, 1), (PARAMETERS_KEY, 0))
             and (not trial.is_user_loop or name.startswith(kept))
         }
         | short_hashes(complete.inputs)
@@ -157,6 +162,8 @@ def varying_keys(
         if not key.startswith(exclude)
         and len({config.get(key) for config in configs}) > 1
         and not _only_own_batches_differ(key, configs)
+        and not (key.startswith("compute.") and _follows_from_size(key, configs))
+        and not (key.startswith(BUDGET_PREFIX) and _follows_from_row(key, configs))
         and not (key.startswith("network.") and _follows_from_network(key, configs))
         and not (key.endswith(".inputs") and _follows_from_settings(key, configs))
         and not (key in problem_rule.KEYS and _follows_from_problem(key, configs))
@@ -190,6 +197,27 @@ def _only_own_batches_differ(key: str, configs: Sequence[Mapping[str, Any]]) -> 
     """Return whether a setting varies only where an algorithm has replaced it."""
     shared = [config for config in configs if key not in list_replaced_keys(config)]
     return len({config.get(key) for config in shared}) <= 1
+
+
+def _follows_from_size(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a setting only tells an emulated model from the real one."""
+    values = {(PARAMETERS_KEY in config, config.get(key)) for config in configs}
+    return key != PARAMETERS_KEY and len(values) == len(dict(values))
+
+
+def _follows_from_row(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a setting differs between rivals, each of which has one value."""
+    own_prefixes = ("algorithm.", "optimizer.", BUDGET_PREFIX, ACCUMULATION_KEY)
+    conditions: dict[object, dict[object, Any]] = {}
+    for config in configs:
+        shared = frozenset(
+            x for x in config.items() if not x[0].startswith(own_prefixes)
+        )
+        row = frozenset(x for x in config.items() if x[0].startswith("algorithm."))
+        values = conditions.setdefault(shared, {})
+        if values.setdefault(row, config.get(key)) != config.get(key):
+            return False
+    return any(len(set(values.values())) > 1 for values in conditions.values())
 
 
 def _only_control_differs(key: str, configs: Sequence[Mapping[str, Any]]) -> bool:

@@ -8,14 +8,18 @@ really fastest, and the probability that any of the k does so is at most 5 %.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import inf
+from math import ceil, inf
 
-from dsgd_bench.analysis.aggregation import censored_time_to_target, seconds_per_epoch
+from dsgd_bench.analysis.aggregation import (
+    censored_time_to_target,
+    pair_by_repeat,
+    seconds_per_epoch,
+)
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.stats.alpha_spending import ALPHA
+from dsgd_bench.analysis.stats.alpha_spending import ALPHA, unanimous_pairs
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.analysis.winners import median_seconds, sort_by_time
+from dsgd_bench.analysis.winners import median_seconds, run_seconds, sort_by_time
 
 
 @dataclass(frozen=True)
@@ -33,12 +37,29 @@ class Lead:
         Whether the lead is statistically significant.
     below_resolution : bool
         Whether the lead is smaller than the resolution of the times.
+    speedups : tuple of float
+        The speedup in each pair of runs; 0 or infinite where one missed the target.
     """
 
     over: ConfigSummary
     ratio: Estimate | None
     significant: bool
     below_resolution: bool = False
+    speedups: tuple[float, ...] = ()
+
+    @property
+    def speedup(self) -> float | None:
+        """The inverse of `ratio`; None if misses or the seeds leave it unknown."""
+        is_known = self.ratio and 0.0 < self.ratio.value < inf
+        return 1.0 / self.ratio.value if self.ratio and is_known else None
+
+    @property
+    def interval(self) -> tuple[float, float] | None:
+        """The confidence interval of `speedup`, if there are enough runs for one."""
+        ratio = self.ratio
+        if ratio and ratio.confidence and 0.0 < ratio.low <= ratio.high < inf:
+            return 1.0 / ratio.high, 1.0 / ratio.low
+        return None
 
 
 @dataclass(frozen=True)
@@ -95,6 +116,20 @@ def find_leader(summaries: Sequence[ConfigSummary]) -> Leader | None:
     return Leader(best, runner_up, reference, tied, tuple(leads))
 
 
+def paired_speedup(winner: ConfigSummary, other: ConfigSummary) -> float:
+    """Return the speedup in runs with the same seed, or else that of the medians."""
+    speedup = _test_lead(winner, other, candidates=2).speedup
+    return speedup or median_seconds(other) / median_seconds(winner)
+
+
+def count_required_runs(summaries: Sequence[ConfigSummary]) -> int:
+    """Return the fewest runs with which a lead in one condition can be significant."""
+    # `_test_lead` is one-sided, and the table's tests against the reference two-sided.
+    comparisons = ceil(sum(summary.can_win for summary in summaries) / 2)
+    tested = sum(bool(x.reference) and not x.is_reference for x in summaries)
+    return unanimous_pairs(max(comparisons, tested, 1))
+
+
 def _test_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Lead:
     """Test the lead of `best`, which was selected from `candidates` algorithms."""
     has_target = best.group.first.trial.target
@@ -105,7 +140,11 @@ def _test_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Le
     one_sided_p = comparison.sequential_p / 2.0
     is_faster = comparison.ratio.value < 1.0 and one_sided_p * candidates <= ALPHA
     significant = is_faster and not _inconclusive_in_table(best, other)
-    return Lead(other, comparison.ratio, significant, comparison.below_resolution)
+    pairs = pair_by_repeat(best.group.rows, other.group.rows, run_seconds)
+    speedups = tuple(slow / fast for fast, slow in pairs if 0.0 < min(fast, slow) < inf)
+    return Lead(
+        other, comparison.ratio, significant, comparison.below_resolution, speedups
+    )
 
 
 def _inconclusive_in_table(first: ConfigSummary, second: ConfigSummary) -> bool:

@@ -2,11 +2,31 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
+
+
+class SizeUnit(NamedTuple):
+    """The unit in which a study's sizes are counted, and its number of ranks."""
+
+    name: Literal["node", "rank"]
+    ranks: int
+
+
+def choose_size_unit(configs: Sequence[ConfigSummary]) -> SizeUnit:
+    """Count nodes if there are several, and all sizes have equal ranks per node."""
+    placed = [config for config in configs if config.group.nodes]  # 0 after a crash
+    if all(config.group.nodes == 1 for config in placed):
+        return SizeUnit("rank", 1)
+    per_node = max(1, placed[0].trial.ranks // placed[0].group.nodes)
+    for config in configs:
+        nodes = config.group.nodes or config.trial.ranks // per_node
+        if nodes * per_node != config.trial.ranks:
+            return SizeUnit("rank", 1)
+    return SizeUnit("node", per_node)
 
 
 @dataclass(frozen=True)
@@ -18,7 +38,7 @@ class SizeSweep:
     condition : str
         The slowdown and the other settings that the study varies; may be empty.
     unit : str
-        Sizes count nodes if each number of ranks had its own number of nodes.
+        Nodes or ranks; see `choose_size_unit`.
     points : tuple of (int, ConfigSummary)
         Each configuration with its size, in ascending order.
     """
@@ -47,7 +67,7 @@ def find_size_sweeps(configs: Sequence[ConfigSummary]) -> list[SizeSweep]:
     for config, condition in zip(configs, name_conditions(trials), strict=True):
         conditions.setdefault(condition, []).append(_without_settings(config, paired))
     return [
-        _make_sweep(condition, members)
+        _make_sweep(condition, members, choose_size_unit(configs))
         for condition, members in conditions.items()
         if len({config.algorithm for config in members}) < len(members)
     ]
@@ -57,10 +77,7 @@ def name_conditions(
     trials: Sequence[TrialInfo], ignored: tuple[str, ...] = LABEL_PREFIXES
 ) -> list[str]:
     """Return each trial's slowdown, with the settings that vary at one size."""
-    keys = []
-    for key in labels.varying_fixed_keys(trials):
-        if not (key.startswith(ignored) or _follows_from_ranks(key, trials)):
-            keys.append(key)
+    keys = list_condition_keys(trials, ignored)
     is_slowed = any(trial.slowdown != "none" for trial in trials)
     names = []
     for trial in trials:
@@ -71,10 +88,24 @@ def name_conditions(
     return names
 
 
+def list_condition_keys(
+    trials: Sequence[TrialInfo], ignored: tuple[str, ...] = LABEL_PREFIXES
+) -> list[str]:
+    """Return the settings, besides the slowdown, that tell conditions apart."""
+    return [
+        key
+        for key in labels.varying_fixed_keys(trials)
+        if not (key.startswith(ignored) or _follows_from_ranks(key, trials))
+    ]
+
+
 def _follows_from_ranks(key: str, trials: Sequence[TrialInfo]) -> bool:
     """Return whether a setting has one value per number of ranks, controls aside."""
+    if key.startswith(("measure.target", "problem.kind", labels.PARAMETERS_KEY)):
+        return False  # such times are no speedup over each other
     ranked = [trial for trial in trials if not (trial.facts and trial.facts.control)]
-    values = {(trial.ranks, trial.factors.get(key)) for trial in ranked or trials}
+    fixed = [trial for trial in ranked or trials if key not in trial.searched_keys]
+    values = {(trial.ranks, trial.factors.get(key)) for trial in fixed}
     return len(values) == len({ranks for ranks, _ in values})
 
 
@@ -86,10 +117,9 @@ def _without_settings(config: ConfigSummary, keys: Sequence[str]) -> ConfigSumma
     return config if config.is_control else replace(config, algorithm=", ".join(parts))
 
 
-def _make_sweep(condition: str, configs: Sequence[ConfigSummary]) -> SizeSweep:
-    configs = sorted(configs, key=lambda config: config.group.first.trial.ranks)
-    ranks = [config.group.first.trial.ranks for config in configs]
-    nodes = [config.group.nodes or 1 for config in configs]
-    if len(set(ranks)) == len(set(nodes)) == len(set(zip(ranks, nodes, strict=True))):
-        return SizeSweep(condition, "nodes", tuple(zip(nodes, configs, strict=True)))
-    return SizeSweep(condition, "ranks", tuple(zip(ranks, configs, strict=True)))
+def _make_sweep(
+    condition: str, configs: Sequence[ConfigSummary], unit: SizeUnit
+) -> SizeSweep:
+    configs = sorted(configs, key=lambda config: config.trial.ranks)
+    points = tuple((config.trial.ranks // unit.ranks, config) for config in configs)
+    return SizeSweep(condition, "nodes" if unit.name == "node" else "ranks", points)

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdowns
 from dsgd_bench.io.phrases import join_names, pluralize
 
 MAX_LISTED = 4
@@ -21,8 +22,11 @@ def describe_conditions(
     A slowdown stands for all its cases, and a case for all its slowdowns.
     """
     cases = _case_labels(study)
-    chosen = dict.fromkeys(_condition(config, cases) for config in some)
-    others = {_condition(config, cases) for config in study}.difference(chosen)
+    slowdowns = label_slowdowns(study)
+    chosen = dict.fromkeys(_condition(config, cases, slowdowns) for config in some)
+    others = {_condition(config, cases, slowdowns) for config in study}.difference(
+        chosen
+    )
     if not others:
         return "all conditions"
     whole_cases = {case for case, _ in chosen} - {case for case, _ in others}
@@ -54,19 +58,26 @@ def describe_configs(
     Conditions under which every algorithm but the control is among them are named once.
     """
     if len(split_by_condition(study)) == 1:
-        return "; ".join(config.algorithm for config in some)
+        return "; ".join(config.name for config in some)
     chosen = set(map(id, some))
     members: dict[str, list[ConfigSummary]] = {}
     for configs in split_by_condition(study).values():
         ranked = [config for config in configs if not config.is_control]
         is_whole = len(ranked) > 1 and chosen.issuperset(map(id, ranked))
         for config in (config for config in configs if id(config) in chosen):
-            name = "every algorithm" if is_whole else config.algorithm
+            name = "every algorithm" if is_whole else config.name
             members.setdefault(name, []).append(config)
     names: dict[str, list[str]] = {}
     for name, configs in members.items():
         names.setdefault(describe_conditions(configs, study), []).append(name)
     return "; ".join(f"{' and '.join(each)} ({where})" for where, each in names.items())
+
+
+def label_slowdowns(configs: Sequence[ConfigSummary]) -> dict[str, str]:
+    """Return the name of each slowdown; a benchmark has put its own in the labels."""
+    names = {config.trial.slowdown: config.trial.slowdown for config in configs}
+    names["none"] = NO_SLOWDOWN
+    return names | name_slowdowns([x.trial for x in configs if x.display_name])
 
 
 def count_config_nodes(configs: Iterable[ConfigSummary]) -> int:
@@ -91,9 +102,10 @@ def _merge_node_counts(cases: Sequence[str]) -> Sequence[str]:
     return [f"{join_names([case.split()[0] for case in cases])} nodes"]
 
 
-def _condition(config: ConfigSummary, cases: dict[str, str]) -> Condition:
-    slowdown = config.group.first.trial.slowdown
-    return cases[config.case], "no slowdown" if slowdown == "none" else slowdown
+def _condition(
+    config: ConfigSummary, cases: dict[str, str], slowdowns: dict[str, str]
+) -> Condition:
+    return cases[config.case], slowdowns[config.trial.slowdown]
 
 
 def _case_labels(study: Sequence[ConfigSummary]) -> dict[str, str]:

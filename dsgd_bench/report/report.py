@@ -26,7 +26,7 @@ from dsgd_bench.io.files import remove_stale_scratch, write_text
 from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialOutcome
-from dsgd_bench.report.answer import brief
+from dsgd_bench.report.answer import brief, verdict
 from dsgd_bench.report.answer.verdict import NO_COMMUNICATION
 from dsgd_bench.report.collect import CollectedTrials, collect
 from dsgd_bench.report.export import fom, mllog, summary_files
@@ -308,9 +308,11 @@ class StudyStatus:
 
     @property
     def missed(self) -> bool:
-        """Whether any trial other than a control did not reach its target."""
+        """Whether a trial missed its target, except controls and rows' weaker forms."""
+        verdicts = [x for study in self.report.studies for x in study.verdicts]
+        beaten = verdict.list_beaten_trials(verdicts)
         return any(
-            run.trial.target and not run.reached
+            run.trial.target and not run.reached and run.trial.id not in beaten
             for run in self.rows
             if not (run.trial.facts and run.trial.facts.control)
         )

@@ -2,7 +2,8 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -20,8 +21,9 @@ from dsgd_bench.host import placement
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.report import paper_claims, provenance
 from dsgd_bench.report.answer import verdict
-from dsgd_bench.report.answer.answer import add_answer
-from dsgd_bench.report.answer.overview import Overview, build_overview
+from dsgd_bench.report.answer.answer import build_overview
+from dsgd_bench.report.answer.grid import Column, list_columns
+from dsgd_bench.report.answer.overview import Overview
 from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
@@ -116,11 +118,11 @@ class StudyReport:
     def of(cls, collected: CollectedTrials) -> "StudyReport":
         """Analyze the trials collected from one study folder."""
         configs = tuple(compare_configs(group_runs(collected.rows)))
-        report_warnings = tuple(
-            warnings.collect_warnings(WarningContext(configs, collected))
-        )
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
-        verdicts = tuple(verdict.decide(configs, invalid))
+        absent = [entry.trial for entry in collected.absent]
+        verdicts = tuple(verdict.decide(configs, invalid, absent))
+        context = WarningContext(configs, collected, verdicts)
+        report_warnings = tuple(warnings.collect_warnings(context))
         if warning := verdict.control_warning(verdicts):
             report_warnings = (
                 ReportWarning(verdict.NO_COMMUNICATION, warning),
@@ -165,17 +167,15 @@ class StudyReport:
         """Whether the runs are from a user's training loop instead of a study."""
         return False
 
-    @property
+    @cached_property
+    def columns(self) -> list[Column]:
+        """The grid of sizes and conditions, for the answer and the key figures."""
+        return list_columns(self.verdicts)
+
+    @cached_property
     def overview(self) -> Overview:
         """The opening of the report."""
-        overview = build_overview(self.configs, self.verdicts, self.findings)
-        if {result.measure for result in self.verdicts} != {verdict.TO_TARGET}:
-            return overview
-        invalid = {trial.trial_id for trial in self.verified if trial.failed}
-        method = self.verdict_note  # the answer has it among its notes
-        caveats = tuple(text for text in overview.caveats if text != method)
-        overview = replace(overview, caveats=caveats)
-        return add_answer(overview, self.configs, invalid, self.requested)
+        return build_overview(self.configs, self.columns, self.findings)
 
     @property
     def for_readers(self) -> "StudyReport":

@@ -5,6 +5,7 @@ faster. Only a study can.
 """
 
 from collections.abc import Callable, Iterator
+from functools import cached_property
 from statistics import median
 
 from dsgd_bench.analysis.aggregation import group_runs
@@ -63,7 +64,7 @@ class LoopReport(StudyReport):
         """Whether the runs are from a user's training loop instead of a study."""
         return True
 
-    @property
+    @cached_property
     def overview(self) -> Overview:
         """The findings, which the short report follows with the whole table."""
         table = TableSection("", self.results, self.notes[:1])

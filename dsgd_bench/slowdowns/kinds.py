@@ -3,11 +3,11 @@
 Each class defines its settings, its slowdown factor and its description. Validation,
 bounds, predictions and tables all get these properties from the class.
 
-To add a kind, subclass `SlowdownKind` and register it in `KINDS`. Define `factor`, and
-also `slowest` if the factor is random. Add the name to ``SlowdownKind`` and to the
-docstring of ``SlowdownSpec`` in ``spec/trial.py``, and a case to ``SLOWDOWNS`` in
-``tests/algorithms/test_slowdowns.py``. Then run pytest on that file and on
-``tests/unit/slowdowns``, and ``make reference``.
+To add a kind, subclass `SlowdownKind` and register it in `KINDS`. Define `factor` and
+`display_name`, and also `slowest` if the factor is random. Add the name to
+``SlowdownKind`` and to the docstring of ``SlowdownSpec`` in ``spec/trial.py``, and a
+case to ``SLOWDOWNS`` in ``tests/algorithms/test_slowdowns.py``. Then run pytest on that
+file and on ``tests/unit/slowdowns``, and ``make reference``.
 """
 
 import sys
@@ -44,6 +44,13 @@ class SlowdownKind(ABC):
 
     random: ClassVar[bool] = True
     """Whether the factor is drawn at random in each step."""
+
+    display_name: ClassVar[str] = ""
+    """The name of a built-in kind in sentences and figures, as a format string.
+
+    Its fields are ``factor``, ``ranks`` ("one rank"), and ``on_ranks``, which is empty
+    for all ranks.
+    """
 
     def __init__(self, spec: SlowdownSpec) -> None:
         self.spec = spec
@@ -123,6 +130,7 @@ class SlowdownKind(ABC):
 class NoSlowdown(SlowdownKind):
     """No gradient is slowed."""
 
+    display_name = "no slowdown"
     settings = ()
     random = False
     slows = False
@@ -137,6 +145,7 @@ class NoSlowdown(SlowdownKind):
 class Constant(SlowdownKind):
     """Every gradient of the slow ranks takes `factor` times as long."""
 
+    display_name = "{ranks} {factor:g} times slower"
     random = False
 
     @property
@@ -153,6 +162,7 @@ class Constant(SlowdownKind):
 class Transient(SlowdownKind):
     """A gradient is slow with `probability`, independently of all others."""
 
+    display_name = "occasional delays{on_ranks}"
     settings = (*SlowdownKind.settings, "probability")
 
     @property
@@ -186,6 +196,7 @@ class HeavyTailed(SlowdownKind):
     `MAX_TAIL_FACTOR`.
     """
 
+    display_name = "random delays{on_ranks}"
     settings = (*SlowdownKind.settings, "alpha")
     longest = MAX_TAIL_FACTOR
 

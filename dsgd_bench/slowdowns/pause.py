@@ -12,6 +12,7 @@ class PauseSchedule(SlowdownKind):
     A gradient in progress continues afterwards. Communication is not paused.
     """
 
+    display_name = "pauses{on_ranks}"
     settings = ("ranks", "start", "duration", "period", "mode")
     random = False
     longest = inf

@@ -54,6 +54,7 @@ class RecordedSlowdown(SlowdownKind):
     last entry applies until the end of the run.
     """
 
+    display_name = "recorded slowdowns"
     settings = ("speeds", "mode")
     random = False
 

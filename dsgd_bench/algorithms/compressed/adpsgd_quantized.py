@@ -73,6 +73,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "adpsgd-quantized",
     Facts(
+        display_name="Moniqua on AD-PSGD",
         paper="arXiv:2002.11787",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=worker_vectors,

@@ -63,6 +63,7 @@ def search_space(setup: Setup) -> SearchSpace:
 @algorithm(
     "allreduce-compressed",
     Facts(
+        display_name="compressed all-reduce",
         paper="arXiv:1905.05957, Algorithm 1",
         traits={"synchronous", "identical"},
         vectors=7,

@@ -81,6 +81,7 @@ def search_space(setup: Setup) -> SearchSpace:
 @algorithm(
     "choco",
     Facts(
+        display_name="CHOCO-SGD",
         paper="arXiv:1902.00340",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=6,

@@ -42,6 +42,7 @@ from dsgd_bench.spec.ranges import Fraction
 @algorithm(
     "ef21",
     Facts(
+        display_name="EF21",
         paper="arXiv:2106.05203",
         traits={"synchronous", "identical"},
         vectors=9,

@@ -73,6 +73,7 @@ def default_by_layer(worker: Worker) -> bool:
 @algorithm(
     "powersgd",
     Facts(
+        display_name="PowerSGD",
         paper="arXiv:1905.13727, Algorithm 1",
         traits={"synchronous", "identical"},
         vectors=5,

@@ -70,6 +70,7 @@ def search_space(setup: Setup) -> SearchSpace:
 @algorithm(
     "sgp-compressed",
     Facts(
+        display_name="Quantized push-sum",
         paper="arXiv:2002.09964",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=worker_vectors,

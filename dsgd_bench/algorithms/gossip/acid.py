@@ -85,6 +85,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "acid",
     Facts(
+        display_name="A2CiD2",
         paper="arXiv:2306.08289",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=7,

@@ -42,6 +42,7 @@ from dsgd_bench.spec.ranges import GraphName, Seconds
 @algorithm(
     "adpsgd-bipartite",
     Facts(
+        display_name="bipartite AD-PSGD",
         paper="arXiv:1710.06952",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=9,

@@ -40,6 +40,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
 @algorithm(
     "adpsgd-delta",
     Facts(
+        display_name="AD-PSGD in difference form",
         paper="this suite; after arXiv:1710.06952, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "undirected"},
         vectors=5,

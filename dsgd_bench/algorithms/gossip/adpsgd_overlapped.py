@@ -30,6 +30,7 @@ from dsgd_bench.spec.search_space import SearchSpace
 @algorithm(
     "adpsgd-overlapped",
     Facts(
+        display_name="overlapped AD-PSGD",
         paper="arXiv:1710.06952, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

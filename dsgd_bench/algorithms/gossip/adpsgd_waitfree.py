@@ -45,6 +45,7 @@ from dsgd_bench.spec.ranges import GraphName, Seconds
 @algorithm(
     "adpsgd-waitfree",
     Facts(
+        display_name="wait-free AD-PSGD",
         paper="arXiv:1710.06952",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=9,

@@ -28,6 +28,7 @@ from dsgd_bench.spec.ranges import GraphName
 @algorithm(
     "dpsgd",
     Facts(
+        display_name="D-PSGD",
         paper="arXiv:1705.09056",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

@@ -28,6 +28,7 @@ from dsgd_bench.spec.ranges import GraphName
 @algorithm(
     "dpsgd-atc",
     Facts(
+        display_name="adapt-then-combine D-PSGD",
         paper="arXiv:1705.09056, adapt-then-combine form",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

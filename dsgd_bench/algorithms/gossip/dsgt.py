@@ -44,6 +44,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "dsgt",
     Facts(
+        display_name="DSGT",
         paper="arXiv:1805.11454",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=4,

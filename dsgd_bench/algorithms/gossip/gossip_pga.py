@@ -54,6 +54,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "gossip-pga",
     Facts(
+        display_name="Gossip-PGA",
         paper="arXiv:2105.09080",
         traits={"synchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

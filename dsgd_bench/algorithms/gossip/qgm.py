@@ -43,6 +43,7 @@ from dsgd_bench.spec.search_space import Momentum, SearchSpace
 @algorithm(
     "qgm",
     Facts(
+        display_name="QGM",
         paper="arXiv:2102.04761, Algorithm 1",
         traits={"synchronous", "undirected", "own-momentum"},
         vectors=5,

@@ -53,6 +53,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "swift",
     Facts(
+        display_name="SWIFT",
         paper="arXiv:2210.14026, Algorithm 1",
         traits={"asynchronous", "undirected"},
         vectors=10,

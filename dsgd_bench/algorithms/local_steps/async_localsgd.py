@@ -47,6 +47,7 @@ from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
 @algorithm(
     "async-localsgd",
     Facts(
+        display_name="Asynchronous Local SGD",
         paper="arXiv:2401.09135",
         traits={"asynchronous", "center"},
         vectors=4,

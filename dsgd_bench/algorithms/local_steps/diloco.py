@@ -78,6 +78,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "diloco",
     Facts(
+        display_name="DiLoCo",
         paper="arXiv:2311.08105, Algorithm 1",
         traits={"synchronous"},
         vectors=lambda setup: 9 if compresses(setup) else 6,

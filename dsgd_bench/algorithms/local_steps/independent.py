@@ -25,6 +25,7 @@ from dsgd_bench.arrays import Array
 @algorithm(
     "independent",
     Facts(
+        display_name="no communication",
         paper="this suite",
         traits={"asynchronous", "mean-preserving"},
         vectors=3,

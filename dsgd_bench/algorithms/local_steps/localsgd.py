@@ -28,6 +28,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "localsgd",
     Facts(
+        display_name="Local SGD",
         paper="arXiv:1805.09767, Algorithm 1",
         traits={"synchronous", "mean-preserving", "consensus"},
         vectors=3,

@@ -65,6 +65,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "noloco",
     Facts(
+        display_name="NoLoCo",
         paper="arXiv:2506.10911",
         traits={"synchronous", "undirected"},
         vectors=5,

@@ -40,6 +40,7 @@ from dsgd_bench.spec.search_space import Linear, Log, Momentum, SearchSpace
 @algorithm(
     "overlap-localsgd",
     Facts(
+        display_name="Overlap-Local-SGD",
         paper="arXiv:2002.09539",
         traits={"synchronous"},
         vectors=6,

@@ -26,6 +26,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "postlocal",
     Facts(
+        display_name="Post-local SGD",
         paper="arXiv:1808.07217",
         traits={"synchronous", "mean-preserving"},
         vectors=3,

@@ -47,6 +47,7 @@ def lower_bound(case: BoundInputs) -> Bound:
 @algorithm(
     "sparta",
     Facts(
+        display_name="SPARTA",
         paper="this suite; after EXO Gym's SPARTA",
         traits={"synchronous", "mean-preserving", "consensus"},
         vectors=3,

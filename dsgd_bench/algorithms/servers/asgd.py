@@ -31,6 +31,7 @@ from dsgd_bench.spec.ranges import ServerCount
 @algorithm(
     "asgd",
     Facts(
+        display_name="ASGD",
         paper="arXiv:1710.06952, section 1",
         traits={"asynchronous", "mean-preserving", "center", "per-gradient-lr"},
         vectors=3,

@@ -28,6 +28,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "asgd-adaptive",
     Facts(
+        display_name="Delay-adaptive ASGD",
         paper="arXiv:2206.07638",
         traits={"asynchronous", "mean-preserving", "center", "per-gradient-lr"},
         vectors=3,

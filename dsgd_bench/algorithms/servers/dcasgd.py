@@ -37,6 +37,7 @@ def server_vectors(setup: Setup) -> int:
 @algorithm(
     "dcasgd",
     Facts(
+        display_name="DC-ASGD",
         paper="arXiv:1609.08326",
         traits={"asynchronous", "center", "per-gradient-lr"},
         vectors=3,

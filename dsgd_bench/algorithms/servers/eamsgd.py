@@ -36,6 +36,7 @@ from dsgd_bench.spec.search_space import Log, Momentum, SearchSpace
 @algorithm(
     "eamsgd",
     Facts(
+        display_name="EAMSGD",
         paper="arXiv:1412.6651",
         traits={"asynchronous", "center", "own-momentum"},
         vectors=6,

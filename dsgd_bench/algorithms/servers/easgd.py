@@ -33,6 +33,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "easgd",
     Facts(
+        display_name="EASGD",
         paper="arXiv:1412.6651",
         traits={"asynchronous", "center"},
         vectors=4,

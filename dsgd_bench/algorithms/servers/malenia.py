@@ -35,6 +35,7 @@ from dsgd_bench.spec.ranges import ServerCount
 @algorithm(
     "malenia",
     Facts(
+        display_name="Malenia SGD",
         paper="arXiv:2305.12387",
         traits={"asynchronous", "center", "drops", "restarts"},
         vectors=3,

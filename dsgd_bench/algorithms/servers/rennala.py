@@ -38,6 +38,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "rennala",
     Facts(
+        display_name="Rennala SGD",
         paper="arXiv:2305.12387",
         traits={"asynchronous", "center", "drops", "restarts"},
         vectors=3,

@@ -36,6 +36,7 @@ from dsgd_bench.spec.ranges import ServerCount
 @algorithm(
     "ringleader",
     Facts(
+        display_name="Ringleader ASGD",
         paper="arXiv:2509.22860",
         traits={"asynchronous", "center", "per-gradient-lr", "drops"},
         vectors=3,

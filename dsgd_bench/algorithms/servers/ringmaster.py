@@ -32,6 +32,7 @@ from dsgd_bench.spec.search_space import Log, SearchSpace
 @algorithm(
     "ringmaster",
     Facts(
+        display_name="Ringmaster ASGD",
         paper="arXiv:2501.16168",
         traits={"asynchronous", "mean-preserving", "center", "per-gradient-lr"},
         vectors=3,

@@ -28,6 +28,7 @@ from dsgd_bench.spec.ranges import ChunkCount, ServerCount
 @algorithm(
     "ssgd",
     Facts(
+        display_name="SSGD",
         paper="arXiv:1710.06952, section 1",
         traits={"synchronous", "mean-preserving", "identical", "center"},
         vectors=4,

@@ -36,6 +36,7 @@ from dsgd_bench.spec.search_space import Linear, SearchSpace
 @algorithm(
     "ssgd-backup",
     Facts(
+        display_name="SSGD with backup workers",
         paper="arXiv:1604.00981",
         traits={"asynchronous", "center", "drops"},
         vectors=5,

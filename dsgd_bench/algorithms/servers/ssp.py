@@ -43,6 +43,7 @@ def staleness_limits(setup: Setup) -> Range:
 @algorithm(
     "ssp",
     Facts(
+        display_name="SSP",
         paper="arXiv:1410.8043",
         traits={"asynchronous", "mean-preserving", "center", "per-gradient-lr"},
         vectors=4,

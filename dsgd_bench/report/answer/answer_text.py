@@ -27,7 +27,7 @@ def format_answer(overview: Overview, width: int) -> list[str]:
     width = min(width, MAX_COLUMNS)
     parts = [wrap_paragraph(overview.lead, width, indent=0)]
     for table in overview.answer_tables:
-        if overview.trains_to_target:
+        if overview.has_grid:
             parts += times_table.render_text(table, width)
             continue
         wrapped = wrap_cells(table, width)

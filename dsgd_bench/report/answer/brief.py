@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.display_names import with_display_names
 from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.answer import answer_text, verdict
@@ -42,19 +41,19 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
     parts: list[str] = []
     for study in studies:
         overview = study.overview
-        if overview.lead:
+        overview = replace(overview, notes=overview.notes[: overview.brief_notes])
+        if _is_answer_enough(overview):
             parts += [""] if parts and parts[-1] else []
             if len(studies) > 1:
                 parts.append(wrap_paragraph(f"{study.name}:", width))
             if overview.trains_to_target:
                 parts += _format_times_to_target(study, overview, width)
             else:
-                short = replace(overview, notes=overview.notes[: overview.brief_notes])
-                parts += answer_text.format_answer(short, width)
+                parts += answer_text.format_answer(overview, width)
                 parts += answer_text.format_warnings(study, width)
         else:
             parts += _format_study(study, overview, width)
-    usual = [study for study in studies if not study.overview.lead]
+    usual = [study for study in studies if not _is_answer_enough(study.overview)]
     titles = [section.title for section in supplementary.sections(usual)]
     if len(studies) == 1:
         titles = [title.removeprefix(f"{studies[0].name}: ") for title in titles]
@@ -66,19 +65,23 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
     return parts
 
 
+def _is_answer_enough(overview: Overview) -> bool:
+    """Return False for times per epoch, which say little without the final losses."""
+    return overview.trains_to_target if overview.has_grid else bool(overview.lead)
+
+
 def _format_times_to_target(
     study: StudyReport, overview: Overview, width: int
 ) -> list[str]:
-    """Return the answer with the study's settings and findings, and its caveats."""
+    """Return the answer with the study's findings and caveats."""
     width = min(width, answer_text.MAX_COLUMNS)
     findings = [Note("Finding", text) for text in study.findings]
-    notes = (*overview.notes, *findings, Note("Study", study.heading))
+    notes = (*overview.notes, *findings)
     parts = [*answer_text.format_answer(replace(overview, notes=notes), width), ""]
     if section := goodput.build_section(study.verdicts):
         parts += _format_section(section, width)
-    if study.control_warning:
-        verdicts = verdict.decide(with_display_names(study.configs))
-        parts.append(wrap_paragraph(verdict.control_warning(verdicts), width, "! "))
+    caveats = study.control_warning, verdict.describe_short_runs(study.verdicts)
+    parts += [wrap_paragraph(text, width, "! ") for text in caveats if text]
     return [*parts, *_format_caveats(study, overview, width)]
 
 
@@ -104,7 +107,7 @@ def _format_caveats(study: StudyReport, overview: Overview, width: int) -> list[
         text = f"Expected behavior from the papers: {checks}; see --verbose."
         caveats.append(wrap_paragraph(text, width, "! "))
     caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
-    if not any_failed:
+    if not (any_failed or overview.trains_to_target):
         summary = verification.render_text(study.verified, width)[:1]
         caveats += [wrap_paragraph(text, width) for text in summary]
     return [*caveats, ""] if caveats else []

@@ -3,6 +3,7 @@
 import math
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_slowdown
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.file_names import PAGE
 from dsgd_bench.report.platform import describe_platform
@@ -29,7 +30,7 @@ def format_first_result(study: StudyReport) -> str:
     lines = [
         state,
         "",
-        f"A small network trained to {trial.target} (slowdown {trial.slowdown}):",
+        f"A small network trained to {trial.target}, with {name_slowdown(trial)}:",
         "",
         renderers.render_text(_build_table(study), WIDTH),
         "",
@@ -45,9 +46,6 @@ def _build_table(study: StudyReport) -> ReportTable:
     configs = sorted(study.configs, key=median_seconds)
     longest = max(filter(math.isfinite, map(median_seconds, configs)), default=1.0)
 
-    def label(config: ConfigSummary) -> str:
-        return "no communication" if config.is_control else config.algorithm
-
     def bar(config: ConfigSummary) -> str:
         share = median_seconds(config) / longest
         return "#" * round(BAR_WIDTH * share) if math.isfinite(share) else ""
@@ -56,7 +54,7 @@ def _build_table(study: StudyReport) -> ReportTable:
         return format_percent(config.group.shares.get("waiting"))
 
     columns = (
-        ReportColumn("algorithm", "", label, left=True),
+        ReportColumn("algorithm", "", lambda config: config.name, left=True),
         ReportColumn("", "", bar, left=True),
         ReportColumn("time [s]", "", results.time_to_target_cell),
         ReportColumn("waiting [%]", "", waiting),

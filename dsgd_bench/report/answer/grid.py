@@ -1,170 +1,128 @@
-"""The verdicts of a study, arranged by size and by a condition in plain words."""
+"""A study as one grid of rows, sizes and conditions, for its table and key figures."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.labels import failure_settings
+from dsgd_bench.analysis.display_names import name_slowdowns, read_slow_links
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.analysis.size_sweeps import name_conditions
+from dsgd_bench.analysis.size_sweeps import choose_size_unit, list_condition_keys
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
-from dsgd_bench.config.naming import failures_label
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer.verdict import Verdict, paired_speedup
-from dsgd_bench.report.conditions import count_config_nodes
+from dsgd_bench.report.answer.verdict import Verdict
+from dsgd_bench.spec.own_batch import list_replaced_keys
 
-NO_SLOWDOWN = "no slowdown"
+LARGE_MESSAGES, THROTTLED = "large messages", "throttled"
+
+REACHED, MISSED, DIVERGED, FAILED = "reached", "missed", "diverged", "failed"
 
 
 @dataclass(frozen=True)
-class Standing:
-    """The verdict of one column in the table of times.
+class Column:
+    """One condition at one size; its cells are the `Verdict.rows`.
 
     Attributes
     ----------
     verdict : Verdict
         The ranking.
-    size : int
-        The number of nodes or ranks.
-    unit : str
-        "node" if the nodes tell the study's sizes apart, and otherwise "rank".
+    size, unit
+        The number of nodes or ranks, and "node" or "rank".
+    settings : str
+        The settings that vary at one size, besides the slowdown; usually empty.
     slowdown : str
-        The slowdown, such as "one rank 10 times slower"; empty if the study has none.
-    case : str
-        The other settings that vary at this size; usually empty.
+        The slowdown, such as "one rank 10 times slower"; empty if it does not vary.
     """
 
     verdict: Verdict
     size: int
     unit: str
+    settings: str
     slowdown: str
-    case: str
 
     @property
     def trial(self) -> TrialInfo:
         """One of the trials, for the settings that all share."""
-        return self.verdict.configs[0].group.first.trial
-
-    @property
-    def is_undisturbed(self) -> bool:
-        """Whether nothing is slowed down or fails."""
-        return self.trial.slowdown == "none"
+        return self.verdict.configs[0].trial
 
     @property
     def condition(self) -> str:
-        """The case and the slowdown."""
-        return ", ".join(filter(None, (self.case, self.slowdown)))
+        """The settings and the slowdown."""
+        return ", ".join(filter(None, (self.settings, self.slowdown)))
+
+    @property
+    def phrase(self) -> str:
+        """The condition as it follows "with" in a sentence."""
+        if self.slowdown == THROTTLED:
+            return f"{self.settings} on {THROTTLED} links"
+        return self.condition
 
     @property
     def place(self) -> str:
         """The start of a sentence, such as "On 8 nodes with random delays"."""
         size = f"On {pluralize(self.size, self.unit)}"
-        return f"{size} with {self.condition}" if self.condition else size
-
-    @property
-    def leaders(self) -> list[ConfigSummary]:
-        """The winner and the algorithms that tie with it."""
-        winner = self.verdict.winner
-        return [winner, *self.verdict.tied] if winner else []
-
-    @property
-    def best_all_reduce(self) -> ConfigSummary | None:
-        """The fastest ranked form of all-reduce, which may have missed the target."""
-        ranked = [*self.leaders, *self.verdict.behind]
-        return next(filter(is_all_reduce, ranked), None)
+        return f"{size} with {self.phrase}" if self.condition else size
 
     @property
     def gain(self) -> float:
         """The winner's speedup over the best all-reduce; 1 if there is no such lead."""
-        winner, baseline = self.verdict.winner, self.best_all_reduce
-        if not (winner and baseline) or any(map(is_all_reduce, self.leaders)):
+        winner, lead = self.verdict.winner, self.verdict.lead
+        if not (winner and lead and self.verdict.beats_all_reduce):
             return 1.0
-        if median_seconds(baseline) == inf:
-            return speedup_bound(winner, baseline) or 1.0
-        return paired_speedup(winner, baseline)
+        return lead.speedup or speedup_bound(winner, lead.over) or 1.0
 
 
-def is_all_reduce(config: ConfigSummary) -> bool:
-    """Return whether an algorithm is a form of AllReduce-SGD."""
-    facts = config.group.first.trial.facts
-    if facts is None:
-        return False
-    return facts.traffic == "all-reduce" and facts.traits >= {
-        "identical",
-        "mean-preserving",
-    }
-
-
-def list_standings(verdicts: Sequence[Verdict]) -> list[Standing]:
-    """Return one standing per verdict, ordered by condition and then by size."""
-    trials = [verdict.configs[0].group.first.trial for verdict in verdicts]
-    ranks = [trial.ranks for trial in trials]
-    nodes = [count_config_nodes(verdict.configs) for verdict in verdicts]
-    pairs = set(zip(ranks, nodes, strict=True))
-    counts_nodes = max(nodes) > 1 and all(nodes) and len(set(nodes)) == len(pairs)
-    sizes, unit = (nodes, "node") if counts_nodes else (ranks, "rank")
-
+def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
+    """Return one column per verdict, ordered by condition and then by size."""
+    configs = [config for verdict in verdicts for config in verdict.configs]
+    trials = [config.trial for config in configs]
+    unit, keys = choose_size_unit(configs), list_condition_keys(trials)
     slowdowns = name_slowdowns(trials)
-    standings = []
-    for index, condition in enumerate(name_conditions(trials)):
-        label = trials[index].slowdown
-        case = condition.removesuffix(NO_SLOWDOWN if label == "none" else label)
-        case = case.removesuffix(", ")
-        standing = Standing(verdicts[index], sizes[index], unit, slowdowns[label], case)
-        standings.append(standing)
+    large = {
+        (trial.factors[labels.PARAMETERS_KEY], trial.slowdown)
+        for trial in trials
+        if labels.PARAMETERS_KEY in trial.factors
+    }
+    has_large_condition = labels.PARAMETERS_KEY in keys and len(large) == 1
+    if has_large_condition:
+        keys.remove(labels.PARAMETERS_KEY)
+    elif list(slowdowns) == ["none"]:
+        slowdowns["none"] = ""
+
+    columns = []
+    for verdict in verdicts:
+        rivals = [config.trial for config in verdict.configs]
+        trial = min(rivals, key=lambda rival: len(list_replaced_keys(rival.factors)))
+        settings = labels.format_settings(trial.factors, keys)
+        slowdown = slowdowns[trial.slowdown]
+        if has_large_condition and labels.PARAMETERS_KEY in trial.factors:
+            settings = ", ".join(filter(None, (settings, LARGE_MESSAGES)))
+            short_names = {"none": "", read_slow_links(trial).label: THROTTLED}
+            slowdown = short_names.get(trial.slowdown, slowdown)
+        size = trial.ranks // unit.ranks
+        columns.append(Column(verdict, size, unit.name, settings, slowdown))
 
     # The largest size is the most likely to have every condition.
-    largest_first = sorted(standings, key=lambda standing: -standing.size)
-    order = [standing.condition for standing in largest_first]
-    return sorted(standings, key=lambda x: (order.index(x.condition), x.size))
+    largest_first = sorted(columns, key=lambda column: -column.size)
+    order = [column.condition for column in largest_first]
+    return sorted(columns, key=lambda x: (order.index(x.condition), x.size))
 
 
-def select_cases(standings: Sequence[Standing], ids: Collection[str]) -> list[Standing]:
-    """Return the standings of the cases that have these trials; all if none has."""
-    cases = set()
-    for standing in standings:
-        runs = (run for config in standing.verdict.configs for run in config.group.rows)
-        if any(run.trial.id in ids for run in runs):
-            cases.add(standing.case)
-    return [standing for standing in standings if not cases or standing.case in cases]
+def choose_headline(columns: Sequence[Column]) -> Column:
+    """Return the result without doubts, at the largest size, with the largest gain."""
+
+    def preference(column: Column) -> tuple[bool, bool, int, float]:
+        verdict = column.verdict
+        return bool(verdict.winner), not verdict.doubts, column.size, column.gain
+
+    return max(columns, key=preference)
 
 
-def find_undisturbed(
-    standing: Standing, standings: Sequence[Standing]
-) -> Standing | None:
-    """Return the standing of the same size and case without a slowdown, if any."""
-    for other in standings:
-        is_alike = (other.size, other.case) == (standing.size, standing.case)
-        if is_alike and other.is_undisturbed:
-            return other
-    return None
-
-
-def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
-    """Return plain words for each slowdown label, unless they would be ambiguous."""
-    names = {trial.slowdown: _describe_slowdown(trial) for trial in trials}
-    if list(names) == ["none"]:
-        return {"none": ""}
-    used = list(names.values())
-    return {
-        label: label if used.count(name) > 1 else name for label, name in names.items()
-    }
-
-
-def _describe_slowdown(trial: TrialInfo) -> str:
-    if trial.slowdown == "none":
-        return NO_SLOWDOWN
-    settings = trial.factors
-    has_slow_links = any(
-        settings.get(f"slowdown.links.{x}") for x in ("seconds", "bandwidth")
-    )
-    if has_slow_links or failures_label(failure_settings(settings)):
-        return trial.slowdown
-    count = len(settings.get("slowdown.ranks", ()))
-    ranks = {0: "all ranks", 1: "one rank"}.get(count, f"{count} ranks")
-    if trial.slow_factor:
-        return f"{ranks} {trial.slow_factor:g} times slower"
-    if trial.has_random_delays:
-        return f"random delays on {ranks}" if count else "random delays"
-    return trial.slowdown
+def describe_outcome(config: ConfigSummary) -> str:
+    """Return `REACHED` if a configuration has a time, or else the reason."""
+    if median_seconds(config) < inf:
+        return REACHED
+    if not config.has_result:
+        return FAILED
+    return DIVERGED if config.group.statuses["diverged"] else MISSED

@@ -1,154 +1,145 @@
-"""The paragraphs below the table of times: causes, scaling, misses and repeats."""
+"""The paragraphs below the table of times: causes, forms, scaling and the set-up."""
 
-import decimal
 from collections.abc import Sequence
-from math import inf, isfinite
+from math import inf
 
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.stats.medians import MIN_RUNS
+from dsgd_bench.analysis.display_names import name_kind, read_slow_links
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.io.phrases import inflect, pluralize
-from dsgd_bench.report.answer.grid import Standing, find_undisturbed
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.lead import join_algorithms
-from dsgd_bench.report.answer.table import MISSED, describe_miss
-from dsgd_bench.report.answer.verdict import Certainty
-from dsgd_bench.report.answer.verdict_reason import MIN_RATIO, find_cause
+from dsgd_bench.report.answer.verdict_reason import find_cause
 from dsgd_bench.report.tables.numbers import (
     TIMES,
-    format_duration,
     format_number,
     format_range,
+    format_si,
 )
-
-MAX_EXPLAINED = 4
-"""Number of conditions whose causes are given; the full report has all of them."""
-
-TARGET_MARGIN = 1.05
-"""Ratio of a suggested target to the highest final loss, so that runs stay below it."""
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.model_size import format_count
 
 
-def explain_causes(headline: Standing, standings: Sequence[Standing]) -> list[str]:
-    """Return why algorithms lost at the size of the headline, without repetitions."""
-    others = [x for x in standings if x.size == headline.size and x is not headline]
-    sentences: list[str] = []
-    stated: set[tuple[str, str]] = set()
-    for standing in (headline, *others):
-        clauses = []
-        for template, defeats in _group_by_cause(standing).items():
-            losers, amounts = zip(*defeats, strict=True)
-            facts = {(template, loser.algorithm) for loser in losers}
-            if not facts <= stated:
-                cause = template.format(format_range(amounts))
-                clauses.append(f"{join_algorithms(losers)} {cause}")
-            stated |= facts
-        if clauses:
-            is_size_known = sentences and standing.condition
-            place = f"With {standing.condition}" if is_size_known else standing.place
-            sentences.append(f"{place}, {'; '.join(clauses)}.")
-    return sentences[:MAX_EXPLAINED]
-
-
-def _group_by_cause(standing: Standing) -> dict[str, list[tuple[ConfigSummary, str]]]:
-    """Return the losers and their amounts for each cause, the slowest loser first."""
-    winner = standing.verdict.winner
+def list_causes(column: Column) -> list[str]:
+    """Return a clause for each cause of losing; the first is that of the rival."""
+    verdict = column.verdict
+    rival = verdict.lead.over if verdict.lead else None
     defeats: dict[str, list[tuple[ConfigSummary, str]]] = {}
-    for loser in reversed(standing.verdict.behind):
-        if winner and (cause := find_cause(winner, loser)):
+    for loser in sorted(
+        verdict.behind, key=lambda x: (x is not rival, -median_seconds(x))
+    ):
+        if verdict.winner and (cause := find_cause(verdict.winner, loser)):
             template = cause.template.replace(TIMES, "times")
             if template.startswith("waited") and _cannot_balance(loser):
                 template += ", which still gets one sample per step"
             defeats.setdefault(template, []).append((loser, cause.amount))
-    return defeats
+    clauses = []
+    for template, members in defeats.items():
+        losers, amounts = zip(*members, strict=True)
+        clauses.append(
+            f"{join_algorithms(losers)} {template.format(format_range(amounts))}"
+        )
+    return clauses
+
+
+def explain_stated(stated: Sequence[Column], columns: Sequence[Column]) -> str:
+    """Return one cause for each stated result; for a tie, the slowest row's."""
+
+    def spread(column: Column) -> tuple[int, float]:
+        times = [x for x in map(median_seconds, column.verdict.behind) if x < inf]
+        return column.size, max(times, default=0.0) / (column.verdict.seconds or inf)
+
+    explained = list(filter(list_causes, stated))
+    if not stated[0].verdict.lead:
+        explained = sorted(filter(list_causes, columns), key=spread)[-1:]
+    sentences = []
+    for column in explained:
+        is_size_known = column.size == stated[0].size and column.condition
+        place = f"With {column.phrase}" if is_size_known else column.place
+        sentences.append(f"{place}, {list_causes(column)[0]}.")
+    return " ".join(sentences)
 
 
 def _cannot_balance(config: ConfigSummary) -> bool:
     """Return whether a straggler's single sample outlasts the batch of other ranks."""
-    trial = config.group.first.trial
+    trial = config.trial
     if not (trial.facts and trial.facts.balances and trial.slow_factor):
+        return False
+    if any(map(trial.settings.get, trial.facts.variant_names)):
         return False
     return bool(trial.slow_factor > trial.factors["problem.batch"] * trial.accumulation)
 
 
-def describe_exclusion(headline: Standing, standings: Sequence[Standing]) -> str:
-    """Return all-reduce's time without the stragglers, if it beats the time with them.
-
-    The remaining ranks are assumed to need the samples of the undisturbed run.
-    """
-    undisturbed = find_undisturbed(headline, standings)
-    healthy = undisturbed.best_all_reduce if undisturbed else None
-    slowed = headline.best_all_reduce
-    if not (healthy and slowed):
-        return ""
-    trial = slowed.group.first.trial
-    if not 0 < trial.slow_ranks < trial.workers:
-        return ""
-    remaining_share = 1 - trial.slow_ranks / trial.workers
-    seconds = median_seconds(healthy) / remaining_share
-    if MIN_RATIO * seconds >= median_seconds(slowed):
-        return ""
-    return (
-        f"You could leave out the slow {inflect('rank', trial.slow_ranks)}. All-reduce"
-        f" is then predicted to take {format_duration(seconds)}."
-    )
+def describe_forms(column: Column, rows: Sequence[ConfigSummary]) -> str:
+    """Return how some rows of a column ran, as far as their names do not say it."""
+    forms = []
+    for config in rows:
+        trial, details = config.trial, []
+        dtype = communication.sixteen_bit_dtype(trial.settings)
+        if dtype and dtype not in config.name:
+            details.append("16 bits")
+        if labels.ACCUMULATION_KEY in trial.settings and trial.accumulation > 1:
+            details.append(f"{trial.accumulation} batches per step")
+        is_form = trial.facts and trial.facts.form_of
+        name = name_kind(trial.algorithm) if is_form else config.name
+        if details or name not in config.name:
+            forms.append(f"{name} ({', '.join(details)})" if details else name)
+    place = f"With {column.phrase}" if column.condition else column.place
+    return f"{place}: {join_names(forms)}." if forms else ""
 
 
-def describe_scaling(headline: Standing, standings: Sequence[Standing]) -> str:
-    """Return the speedups from the smallest size to the headline's, undisturbed."""
-    large = find_undisturbed(headline, standings) or headline
-    small = next(x for x in standings if x.condition == large.condition)
-    before = {
-        x.algorithm: median_seconds(x) for x in small.verdict.configs if x.can_win
-    }
-    speedups = {}
-    for config in large.verdict.configs:
-        times = before.get(config.algorithm, inf), median_seconds(config)
+def describe_scaling(columns: Sequence[Column]) -> str:
+    """Return the speedups from the smallest to the largest size of one condition."""
+    sizes = [column for column in columns if column.condition == columns[0].condition]
+    small, large = sizes[0], sizes[-1]
+    before = {x.name: median_seconds(x) for x in small.verdict.rows if x.can_win}
+    speedups = []
+    for config in large.verdict.rows:
+        times = before.get(config.name, inf), median_seconds(config)
         if all(0 < time < inf for time in times):
-            speedups[config.algorithm] = format_number(times[0] / times[1])
+            speedups.append(f"{config.name} {format_number(times[0] / times[1])}")
     if small.size == large.size or not speedups:
         return ""
-    baseline = large.best_all_reduce
-    is_listed = baseline is not None and baseline.algorithm in speedups
-    name = baseline.algorithm if baseline and is_listed else next(iter(speedups))
-    speedup = speedups.pop(name)
-    sentence = f"{large.place}, {name} is {speedup} times as fast as on {small.size}"
-    if speedups:
-        others = "the others" if len(speedups) > 1 else next(iter(speedups))
-        sentence += f", and {others} {format_range([*speedups.values()])} times"
-    if large.trial.factors.get("optimizer.reference_batch") and not large.verdict.tuned:
-        sentence += ", with the learning rate scaled to the size"
-    return f"{sentence}."
+    return f"{large.place}, the speedups over {small.size} are: {', '.join(speedups)}."
 
 
-def advise_on_misses(standings: Sequence[Standing]) -> str:
-    """Return what to change if algorithms missed the target, with a loss that fits."""
-    configs = [config for standing in standings for config in standing.verdict.configs]
-    missed = [x for x in configs if describe_miss(x) == MISSED and not x.is_control]
-    if not missed:
-        return ""
-    advice = (
-        f"The budget ended before the target in {pluralize(len(missed), 'cell')}."
-        " Raise study.budget, search the rates with --tune, or set an easier target"
+def describe_setup(columns: Sequence[Column]) -> str:
+    """Return the target, the tuning, the data seen, and what was emulated."""
+    rows = [row for column in columns for row in column.verdict.rows]
+    rows = [row for row in rows if row.can_win] or rows
+    runs = format_range([str(len(row.group.rows)) for row in rows])
+    parts = ["One run each" if runs == "1" else f"Medians of {runs} runs"]
+    if targets := sorted({row.trial.target for row in rows if row.trial.target}):
+        parts[0] += f" to {join_names(targets, 'or')}"
+        tuned = {bool(row.group.tuning) for row in rows}
+        parts.append(
+            "tuned" if all(tuned) else "partly tuned" if any(tuned) else "untuned"
+        )
+        epochs = [row.group.median(lambda run: run.target.epochs) for row in rows]
+        if not any(tuned) and any(epochs):
+            passes = format_range([format_number(count) for count in epochs if count])
+            parts.append(f"after {passes} passes over the data")
+    networks = {row.trial.factors.get(labels.NETWORK_NAME_KEY) for row in rows}
+    if len(networks) == 1 and all(networks):
+        parts.append(f"on {networks.pop()}")
+    large = [row for row in rows if labels.PARAMETERS_KEY in row.trial.factors]
+    return ", ".join(parts) + "." + (f" {_describe_ballast(large)}" if large else "")
+
+
+def _describe_ballast(rows: Sequence[ConfigSummary]) -> str:
+    """Return the emulated size, and the network over which it was measured."""
+    sizes = sorted({row.trial.factors[labels.PARAMETERS_KEY] for row in rows})
+    rates = {read_slow_links(row.trial).bandwidth for row in rows}
+    if len(rates) == 1 and all(rates):
+        network = f" at {format_si(rates.pop(), 'bit/s')} in software"
+    elif rows[0].group.first.fabric == "virtual" or any(rates):
+        network = ""
+    elif (nodes := max(row.group.nodes for row in rows)) > 1:
+        network = f" on the network of {nodes} hosts"
+    else:
+        network = " within one host, with no network"
+    return (
+        f"Large messages emulate {join_names([*map(format_count, sizes)], 'or')}"
+        f" parameters{network}; the samples needed are those of the small model."
     )
-    runs = [run for config in missed for run in config.group.rows]
-    losses = [run.quality.loss or inf for run in runs]
-    is_loss = all((run.trial.target or "").startswith("loss") for run in runs)
-    if not (is_loss and all(isfinite(loss) and loss > 0 for loss in losses)):
-        return f"{advice}."
-    rounding = decimal.Context(2, decimal.ROUND_CEILING)
-    target = float(rounding.create_decimal_from_float(TARGET_MARGIN * max(losses)))
-    return f"{advice}, as with --set=measure.target.loss={target:g}"
-
-
-def advise_on_repeats(standings: Sequence[Standing]) -> str:
-    """Return the number of runs behind a time, and how to get intervals."""
-    counts = [
-        len(x.group.rows) for standing in standings for x in standing.verdict.configs
-    ]
-    runs = format_range([str(count) for count in counts])
-    basis = "One run each." if runs == "1" else f"Times are medians of {runs} runs."
-    if min(counts) < MIN_RUNS:
-        return f"{basis} For intervals, run again with --set study.repeats={MIN_RUNS}"
-    advice = f"{basis} --verbose shows their confidence intervals."
-    if any(x.verdict.certainty is Certainty.INCONCLUSIVE for x in standings):
-        advice += " Some leads are not significant; --until-significant adds runs."
-    return advice

@@ -2,92 +2,89 @@
 
 import textwrap
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import groupby
 from math import inf
 
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.analysis.ties import Tie
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer.grid import Standing, is_all_reduce
-from dsgd_bench.report.answer.verdict import SEARCH_PRECISION
-from dsgd_bench.report.tables.numbers import MISSING, choose_time_unit, format_number
+from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
+from dsgd_bench.report.tables.numbers import (
+    MISSING,
+    TIMES,
+    choose_time_unit,
+    format_number,
+)
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 FASTEST_MARK = "*"
 
-MISSED, DIVERGED, FAILED = "missed", "diverged", "failed"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
 
 MAX_HEADING_LINES = 3
 
 
-def build_table(standings: Sequence[Standing], headline: Standing) -> ReportTable:
+def build_table(grid: Sequence[Column], headline: Column) -> ReportTable:
     """Return a row per algorithm; a column has a size as name, and a condition as unit.
 
     All-reduce is first and the control last. The others are ranked as in `headline`.
     """
-    configs = [
-        x for standing in (headline, *standings) for x in standing.verdict.configs
-    ]
-    configs.sort(key=lambda x: (x.is_control, not is_all_reduce(x), not x.is_reference))
+    configs = [row for column in (headline, *grid) for row in column.verdict.rows]
+    baselines = [config.name for config in configs if config.trial.is_all_reduce]
+    others = [config.name for config in sorted(configs, key=lambda x: x.is_control)]
+    rows = {name: [MISSING] * len(grid) for name in sorted(baselines, key=len) + others}
+
     shortest = min(map(median_seconds, configs))
     unit, unit_seconds = choose_time_unit(shortest if shortest < inf else 0.0)
-    title = f"{UNIT_NAMES.get(unit, unit)} to target"
+    measures = dict.fromkeys(x.verdict.measure.removeprefix("time ") for x in grid)
+    title = f"{UNIT_NAMES.get(unit, unit)} {' or '.join(measures)}"
 
     columns = [ReportColumn(f"{headline.unit}s", title, str, left=True)]
-    rows = {config.algorithm: [MISSING] * len(standings) for config in configs}
-    for index, standing in enumerate(standings):
-        columns.append(ReportColumn(str(standing.size), standing.condition, str))
-        for config in standing.verdict.configs:
-            rows[config.algorithm][index] = _format_cell(config, standing, unit_seconds)
+    for index, column in enumerate(grid):
+        columns.append(ReportColumn(str(column.size), column.condition, str))
+        for config in column.verdict.rows:
+            rows[config.name][index] = _format_cell(config, column, unit_seconds)
     cells = tuple((name, *times) for name, times in rows.items())
     return ReportTable(tuple(columns), cells)
 
 
-def describe_miss(config: ConfigSummary) -> str:
-    """Return why a configuration has no time to target; empty if it has one."""
-    statuses = config.group.statuses
-    if median_seconds(config) < inf:
-        return ""
-    if statuses["crashed"] or statuses["unreadable"]:
-        return FAILED
-    return DIVERGED if statuses["diverged"] else MISSED
-
-
-def explain_marks(table: ReportTable, standings: Sequence[Standing]) -> str:
+def explain_marks(table: ReportTable, grid: Sequence[Column]) -> str:
     """Return the legend of the marks that the table uses."""
     cells = {cell for row in table.cells for cell in row[1:]}
     marks = []
     if any(cell.endswith(FASTEST_MARK) for cell in cells):
-        is_tuned = any(standing.verdict.tuned for standing in standings)
-        tie = SEARCH_PRECISION if is_tuned else "tied with the fastest"
-        marks.append(f"{FASTEST_MARK} fastest, or {tie}")
+        ties = [tie for tie in Tie if any(column.verdict.tie is tie for column in grid)]
+        marks.append(
+            f"{FASTEST_MARK} fastest" + (f", or {ties[0].value}" if ties else "")
+        )
     if any(cell.startswith("(") for cell in cells):
         marks.append("( ) not ranked")
     if MISSING in cells:
         marks.append(f"{MISSING} not run")
-    configs = [config for standing in standings for config in standing.verdict.configs]
-    if any(x.group.at_first_crossing().times != x.group.times for x in configs):
-        marks.append("a time counts once the model stays at the target")
     return "; ".join(marks)
 
 
-def _format_cell(config: ConfigSummary, standing: Standing, unit_seconds: float) -> str:
-    if miss := describe_miss(config):
-        return miss
-    time = format_number(median_seconds(config) / unit_seconds)
+def _format_cell(config: ConfigSummary, column: Column, unit_seconds: float) -> str:
+    if (outcome := describe_outcome(config)) != REACHED:
+        return outcome
+    value = median_seconds(config) / unit_seconds
+    time = f"{value:.2f}" if 0.3 <= value < 1 else format_number(value)
     if config.unfinished_phase:
         return f"({time})"
-    best = [format_number(median_seconds(x) / unit_seconds) for x in standing.leaders]
-    leads = time in best and config.can_win
+    leads = any(config is leader for leader in column.verdict.leaders)
     return time + FASTEST_MARK if leads else time
 
 
 def render_text(table: ReportTable, width: int) -> list[str]:
     """Return the lines of the table, in as many blocks of columns as `width` needs."""
+    if not _fits(table, range(1, len(table.columns)), width):
+        table = _abbreviate(table)
     blocks: list[list[int]] = [[]]
     for group in _group_by_condition(table, range(1, len(table.columns))):
         parts = [group] if _fits(table, group, width) else [[index] for index in group]
@@ -99,6 +96,23 @@ def render_text(table: ReportTable, width: int) -> list[str]:
     for block in blocks:
         lines += ["", *_render_block(table, block, width)]
     return lines
+
+
+def _abbreviate(table: ReportTable) -> ReportTable:
+    """Return the table with short headings, and all-reduce's variants indented."""
+    columns = []
+    for column in table.columns:
+        heading = column.unit.replace(" times", TIMES).replace("one rank", "1 rank")
+        columns.append(replace(column, unit=heading))
+    cells, baseline = list(table.cells), name_kind(REFERENCE)
+    for index, (name, *times) in enumerate(cells[1:], 1):
+        if cells[0][0] != baseline or baseline not in name:
+            break
+        variant = " ".join(
+            name.replace(baseline, "").replace("without the", "w/o").split()
+        )
+        cells[index] = (f"  {variant}", *times)
+    return ReportTable(tuple(columns), tuple(cells))
 
 
 def _fits(table: ReportTable, indices: Sequence[int], width: int) -> bool:
@@ -130,7 +144,7 @@ def _render_block(table: ReportTable, indices: Sequence[int], width: int) -> lis
     for number, parts in enumerate(zip(*padded, strict=True), len(rows) - height):
         if number in long_names:
             lines += wrap_paragraph(long_names[number], width).split("\n")
-        lines.append(GAP.join(parts).rstrip())
+        lines.append("".join(parts).rstrip())
     return lines
 
 
@@ -142,7 +156,9 @@ def _render_panel(
     body = [" ".join(row[i].ljust(widths[i]) for i in indices) for row in rows]
     longest_word = max(map(len, heading.split()), default=1)
     span = max(len(body[0]), min(longest_word, max_width))
-    max_lines = MAX_HEADING_LINES if indices[0] else 1
-    while len(textwrap.wrap(heading, span)) > max_lines and span < max_width:
+    while len(textwrap.wrap(heading, span)) > MAX_HEADING_LINES and span < max_width:
         span += 1
-    return [line.ljust(span) for line in (*textwrap.wrap(heading, span), *body)]
+    headings = textwrap.wrap(heading, span)
+    # The marks leave most cells a second space before the next condition.
+    span = max(len(body[0]) + 1, max(map(len, headings), default=0) + len(GAP))
+    return [line.ljust(span) for line in (*headings, *body)]

@@ -5,25 +5,28 @@ are in `verdicts`.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from math import inf, isclose
+from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.analysis.leader import find_leader
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdown
+from dsgd_bench.analysis.leader import Lead, find_leader, paired_speedup
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.analysis.ties import Tie, find_tie
 from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.answer.unresolved import UnresolvedRival, find_unresolved
 from dsgd_bench.report.answer.verdict_reason import explain_difference
 from dsgd_bench.report.conditions import describe_configs
 from dsgd_bench.report.export.fields import FigureOfMerit
-from dsgd_bench.report.tables.numbers import TIMES, format_number
+from dsgd_bench.report.tables.numbers import TIMES, format_number, format_range
 from dsgd_bench.report.tables.results import PAIRED_NOTE, pairing_matters
 from dsgd_bench.report.warnings.disturbance import ranking_caveat
 from dsgd_bench.report.warnings.jobs import describe_slower_hosts
 from dsgd_bench.report.warnings.short_runs import short_run_caveat
-from dsgd_bench.spec.tuning import TOLERANCE
 
 NO_COMMUNICATION = "no-communication"
 """Kind of the warning that the control does about as well as the winner."""
@@ -39,8 +42,6 @@ TO_TARGET, PER_EPOCH = "time to target", "time per epoch"
 NO_WINNER = ", so there is no winner"
 DO_NOT_RELY = "Do not rely on this"
 INITIAL_PHASE = "its warm-up or first period"
-
-SEARCH_PRECISION = f"within the {100 * TOLERANCE:g} % precision of the search"
 
 
 class Certainty(StrEnum):
@@ -74,10 +75,16 @@ class Verdict:
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
     tied : tuple of ConfigSummary
-        Configurations that differ from the winner by less than the resolution or, if
-        both are tuned, by less than the precision of the search.
+        The `rows` that tie with the winner; see `analysis.ties`.
     doubts : tuple of str
         Reasons not to rely on the result, worded alike for all conditions.
+    tie : Tie or None
+        The widest reason for which a row is `tied`.
+    lead : Lead or None
+        The margin that the answer states: over the best all-reduce if that lost, or
+        else over a sole winner's runner-up. None if the true rival may lack a time.
+    undecided : tuple of ConfigSummary
+        The rows `behind` over which the lead is not significant.
     """
 
     condition: str
@@ -87,13 +94,34 @@ class Verdict:
     certainty: Certainty = Certainty.NO_WINNER
     tied: tuple[ConfigSummary, ...] = ()
     doubts: tuple[str, ...] = ()
+    tie: Tie | None = field(default=None, kw_only=True)
+    lead: Lead | None = field(default=None, kw_only=True)
+    undecided: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
+
+    @property
+    def rows(self) -> list[ConfigSummary]:
+        """The best form of each algorithm, the control included, best first."""
+        return _keep_best_forms(self.configs)
+
+    @property
+    def leaders(self) -> list[ConfigSummary]:
+        """The winner and the rows that tie with it."""
+        return [self.winner, *self.tied] if self.winner else []
+
+    @property
+    def beats_all_reduce(self) -> bool:
+        """Whether the `lead` is over the best all-reduce."""
+        is_among_leaders = any(config.trial.is_all_reduce for config in self.leaders)
+        return bool(
+            self.lead and self.lead.over.trial.is_all_reduce and not is_among_leaders
+        )
 
     @property
     def behind(self) -> list[ConfigSummary]:
         """The ranked configurations that the winner beat, best first."""
-        ranked = _contenders(self.configs)[1:] if self.winner else []
+        ranked = _contenders(self.rows)[1:] if self.winner else []
         tied = set(map(id, self.tied))
-        return [each for each in ranked if _has_result(each) and id(each) not in tied]
+        return [each for each in ranked if each.has_result and id(each) not in tied]
 
     @property
     def runner_up_lost(self) -> bool:
@@ -126,7 +154,7 @@ class Verdict:
         """The control, if its time to target is within `MAX_CONTROL_RATIO`."""
         controls = [config for config in self.configs if config.is_control]
         others = [config for config in self.configs if not config.is_control]
-        if not controls or not any(map(_has_result, others)):
+        if not controls or not any(config.has_result for config in others):
             return None
         if self.measure != TO_TARGET:
             return None
@@ -138,10 +166,10 @@ class Verdict:
 
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values."""
-        first = next(iter(self.configs), None)
+        first, lead = next(iter(self.configs), None), self.lead
         return {
             "case": first.case if first else "",
-            "slowdown": first.group.first.trial.slowdown if first else "",
+            "slowdown": first.trial.slowdown if first else "",
             "measure": self.measure,
             "winner": self.winner.algorithm if self.winner else None,
             "seconds": self.seconds,
@@ -150,6 +178,11 @@ class Verdict:
             "tuned": self.tuned,
             "control_is_competitive": self.competitive_control is not None,
             "sentence": self.sentence,
+            "rival": lead.over.algorithm if lead else None,
+            "speedup": lead.speedup if lead else None,
+            "speedup_interval": lead.interval if lead else None,
+            "speedup_is_significant": bool(lead and lead.significant),
+            "doubts": list(self.doubts),
         }
 
     def list_figures(self, prefix: str = "") -> list[FigureOfMerit]:  # noqa: ARG002 (for subclasses)
@@ -161,35 +194,58 @@ class Verdict:
 
 
 def decide(
-    configs: Sequence[ConfigSummary], invalid: Collection[str] = ()
+    configs: Sequence[ConfigSummary],
+    invalid: Collection[str] = (),
+    absent: Sequence[TrialInfo] = (),
 ) -> list[Verdict]:
-    """Return one verdict per condition of a study, in the order of its table."""
+    """Return one verdict per condition of a study, in the order of its table.
+
+    `invalid` has the ids of the trials that fail verification, and `absent` the
+    requested trials without a result.
+    """
     conditions = split_by_condition(configs)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
     verdicts = []
     for (case, slowdown), members in conditions.items():
-        label = "no slowdown" if slowdown == "none" else slowdown
+        label = NO_SLOWDOWN if slowdown == "none" else slowdown
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
         ranking = tuple(sorted(members, key=_rank_key))
-        verdict = _flag_disturbed(_decide_condition(condition, ranking))
-        verdicts.append(_flag_invalid(_flag_legacy(verdict), invalid))
+        unresolved = find_unresolved(ranking, absent)
+        doubts = _find_doubts(ranking, invalid, unresolved)
+        verdict = _decide_condition(
+            condition, ranking, unresolved, is_doubted=bool(doubts)
+        )
+        caveats = [f"{DO_NOT_RELY}: {details}." for details in doubts.values()]
+        sentence = " ".join([verdict.sentence, *caveats])
+        verdicts.append(replace(verdict, sentence=sentence, doubts=tuple(doubts)))
     return verdicts
 
 
+def list_beaten_trials(verdicts: Sequence[Verdict]) -> set[str]:
+    """Return the trial ids of the forms that are not the best of their row."""
+    shown = {id(row) for verdict in verdicts for row in verdict.rows}
+    beaten = [x for verdict in verdicts for x in verdict.configs if id(x) not in shown]
+    return {run.trial.id for config in beaten for run in config.group.rows}
+
+
 def control_warning(verdicts: Sequence[Verdict]) -> str:
-    """Return the warning that the workload needs no communication, or ``""``."""
-    affected = [(v, config) for v in verdicts if (config := v.competitive_control)]
+    """Return a warning if the control is competitive at the largest size, or ``""``."""
+    controlled = [v for v in verdicts if any(x.is_control for x in v.configs)]
+    ranks = max((v.configs[0].trial.ranks for v in controlled), default=0)
+    largest = [v for v in controlled if v.configs[0].trial.ranks == ranks]
+    affected = [(v, config) for v in largest if (config := v.competitive_control)]
     if not affected:
         return ""
     first, control = affected[0]
-    where = example = ""
-    if len(affected) < len(verdicts):
-        where = f" ({_list_names([v.condition for v, _ in affected], '; ')})"
-    if len(affected) > 1:
-        example = f" ({first.condition})"
+    places = [
+        ", ".join(filter(None, (config.case, name_slowdown(config.trial))))
+        for _, config in affected
+    ]
+    where = f" ({_list_names(places, '; ')})" if len(affected) < len(verdicts) else ""
+    example = f" ({places[0]})" if len(affected) > 1 else ""
     others = "no other algorithm does"
     if first.winner:
-        others = f"{first.winner.algorithm} in {format_number(first.seconds)} s"
+        others = f"{first.winner.name} in {format_number(first.seconds)} s"
     return (
         f"This workload does not need communication{where}: workers that never"
         " communicate reach the target in"
@@ -206,12 +262,9 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
         run for v in decided for config in v.configs for run in config.group.rows
     ]
     parts = []
-    ranked = [
-        v for v in decided if v.measure == TO_TARGET and len(_contenders(v.configs)) > 1
-    ]
-    if ranked:
+    if ranked := _list_races(verdicts):
         parts.append(_describe_tuning(ranked))
-    if caveat := short_run_caveat([_contenders(v.configs) for v in ranked]):
+    if caveat := describe_short_runs(verdicts):
         parts.append(caveat)
     if any(pairing_matters(v.configs) for v in decided):
         parts.append(PAIRED_NOTE)
@@ -220,6 +273,17 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     if any(run.target.rule == "free-average" for run in all_runs):
         parts.append("As in the papers, the times exclude forming the average model.")
     return " ".join(parts)
+
+
+def describe_short_runs(verdicts: Sequence[Verdict]) -> str:
+    """Return the caveat that the runs are too short for long training, or ``""``."""
+    return short_run_caveat([_contenders(v.configs) for v in _list_races(verdicts)])
+
+
+def _list_races(verdicts: Sequence[Verdict]) -> list[Verdict]:
+    """Return the verdicts that rank several algorithms by their time to a target."""
+    decided = [v for v in verdicts if v.winner and v.measure == TO_TARGET]
+    return [v for v in decided if len(_contenders(v.configs)) > 1]
 
 
 def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
@@ -253,42 +317,86 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
     )
 
 
-def _decide_condition(condition: str, configs: tuple[ConfigSummary, ...]) -> Verdict:
+def _decide_condition(
+    condition: str,
+    configs: tuple[ConfigSummary, ...],
+    unresolved: Sequence[UnresolvedRival],
+    *,
+    is_doubted: bool,
+) -> Verdict:
     """Return the verdict of one condition, given its sorted configurations."""
-    if no_winner := no_winner_reason(configs):
+    forms = [config for config in _contenders(configs) if config.has_result]
+    leader = find_leader(forms)
+    if (no_winner := no_winner_reason(configs)) or leader is None:
         return Verdict(condition, configs, no_winner)
-    winner, *others = _contenders(configs)
-    rivals = [config for config in others if _has_result(config)]
-    failed = [config.algorithm for config in others if not _has_result(config)]
-    missing = (
-        f"; not ranked because of failed trials: {_list_names(failed)}"
-        if failed
-        else ""
-    ) + _describe_unexercised(configs)
+    winner, *rivals = _keep_best_forms(forms)
     if not rivals:
         predicate = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
         sentence = (
             f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no"
-            f" other algorithm to compare{missing}."
+            f" other algorithm to compare{_describe_unexercised(configs)}."
         )
         return Verdict(condition, configs, sentence, winner, Certainty.UNOPPOSED)
-    tied = tuple(config for config in rivals if _is_tied(winner, config))
-    behind = [config for config in rivals if not _is_tied(winner, config)]
-    certainty, evidence = _assess_certainty(winner, rivals, tied)
-    if failed and certainty is Certainty.SIGNIFICANT:
-        certainty = Certainty.INCONCLUSIVE
-    sentence = _describe_lead(winner, tied)
-    if any(_is_within_search_precision(winner, config) for config in tied):
-        sentence += f", {SEARCH_PRECISION}"
-    reason = ""
-    if behind:
-        baseline = next((config for config in behind if config.is_reference), behind[0])
-        shown = [baseline] if tied or baseline is behind[0] else [behind[0], baseline]
+
+    ties: dict[str, Tie] = {}
+    leads: list[Lead] = []
+    for rival in rivals:
+        over_forms = [lead for lead in leader.leads if lead.over.name == rival.name]
+        if tie := find_tie(winner, over_forms[0], configs):
+            ties[rival.name] = tie
+        else:
+            is_significant = all(x.significant for x in over_forms) and not is_doubted
+            leads.append(replace(over_forms[0], significant=is_significant))
+    tied = tuple(rival for rival in rivals if rival.name in ties)
+    undecided = tuple(lead.over for lead in leads if not lead.significant)
+
+    if tied:
+        certainty = Certainty.TIE
+    elif all(len(config.group.rows) == 1 for config in forms):
+        certainty = Certainty.SINGLE_RUN
+    else:
+        certainty = Certainty.INCONCLUSIVE if undecided else Certainty.SIGNIFICANT
+    verdict = Verdict(
+        condition,
+        configs,
+        "",
+        winner,
+        certainty,
+        tied,
+        tie=next((tie for tie in Tie if tie in ties.values()), None),
+        lead=_choose_lead([winner, *tied], leads, unresolved),
+        undecided=undecided,
+    )
+    return replace(verdict, sentence=_write_sentence(winner, verdict))
+
+
+def _choose_lead(
+    leaders: Sequence[ConfigSummary],
+    leads: Sequence[Lead],
+    unresolved: Sequence[UnresolvedRival],
+) -> Lead | None:
+    """Return the `Verdict.lead` among the leads over the rows behind."""
+    over_all_reduce = [lead for lead in leads if lead.over.trial.is_all_reduce]
+    if over_all_reduce and not any(config.trial.is_all_reduce for config in leaders):
+        is_known = not any(rival.is_all_reduce for rival in unresolved)
+        return over_all_reduce[0] if is_known else None
+    return leads[0] if len(leaders) == 1 and not unresolved else None
+
+
+def _write_sentence(winner: ConfigSummary, verdict: Verdict) -> str:
+    """Return a verdict with rivals in words, with the labels that programs see."""
+    sentence, reason = _describe_lead(winner, verdict.tied), ""
+    if verdict.tie:
+        sentence += f", {verdict.tie.value}"
+    if verdict.lead:
+        rival, runner_up = verdict.lead.over, verdict.behind[0]
+        is_sole_margin = verdict.tied or rival is runner_up
+        shown = [rival] if is_sole_margin else [runner_up, rival]
         sentence += f", {_describe_margins(winner, shown)}"
-        reason = explain_difference(winner, baseline)
-    sentence += f" ({evidence}){f'; {reason}' if reason else ''}{missing}."
-    return Verdict(condition, configs, sentence, winner, certainty, tied)
+        reason = explain_difference(winner, rival)
+    sentence += f" ({_describe_evidence(verdict)}){f'; {reason}' if reason else ''}"
+    return f"{sentence}{_describe_unexercised(verdict.configs)}."
 
 
 def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
@@ -303,14 +411,16 @@ def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
     )
 
 
-def no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
+def no_winner_reason(
+    configs: Sequence[ConfigSummary], *, for_readers: bool = False
+) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
     contenders = _contenders(configs)
     if not contenders and not all(config.is_control for config in configs):
         return f"Every algorithm was still in {INITIAL_PHASE}{NO_WINNER}."
     if not contenders:
         return f"Only the control ran{NO_WINNER}."
-    if not any(map(_has_result, contenders)):
+    if not any(config.has_result for config in contenders):
         statuses = {run.status for config in contenders for run in config.group.rows}
         kind = "failed" if "crashed" in statuses else "unreadable"
         return f"Every algorithm has {kind} trials{NO_WINNER}."
@@ -325,10 +435,11 @@ def no_winner_reason(configs: Sequence[ConfigSummary]) -> str:
             f"The initial model already meets the target{NO_WINNER}; set a tighter"
             " target."
         )
-    return _describe_miss(configs) if median_seconds(best) == inf else ""
+    name = best.name if for_readers else best.algorithm
+    return _describe_miss(configs, name) if median_seconds(best) == inf else ""
 
 
-def _describe_miss(configs: Sequence[ConfigSummary]) -> str:
+def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
     """Return the sentence for a condition in which no contender has a finite median."""
     contenders = _contenders(configs)
     best = contenders[0]
@@ -337,17 +448,17 @@ def _describe_miss(configs: Sequence[ConfigSummary]) -> str:
     subject = "No algorithm"
     if any(config.unfinished_phase and config.group.reached for config in configs):
         subject = f"No algorithm past {INITIAL_PHASE}"
-    if not all(map(_has_result, contenders)):
+    if not all(config.has_result for config in contenders):
         subject += " without failed trials"
     if any(config.is_control and config.group.reached for config in configs):
         subject = f"Apart from the control, {subject.lower()}"
     if reached := best.group.reached:
         return (
             f"{subject} reaches the target in most runs{NO_WINNER};"
-            f" {best.algorithm} does in {reached} of {len(best.group.rows)}."
+            f" {best_name} does in {reached} of {len(best.group.rows)}."
         )
     loss = _final_loss(best)
-    closest = f"; {best.algorithm} ends with the lowest loss, {format_number(loss)}"
+    closest = f"; {best_name} ends with the lowest loss, {format_number(loss)}"
     return (
         f"{subject} reaches the target{NO_WINNER}"
         f"{closest if loss < inf and len(contenders) > 1 else ''}."
@@ -390,16 +501,6 @@ def _describe_margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) ->
     return ", ".join(filter(None, clauses))
 
 
-def paired_speedup(winner: ConfigSummary, other: ConfigSummary) -> float:
-    """Return the winner's speedup, by the paired estimate of the table, if any."""
-    ratio = median_seconds(other) / median_seconds(winner)
-    for config, reference, power in ((winner, other, -1), (other, winner, 1)):
-        paired = config.relative_to_reference
-        if paired and config.reference is reference.group and 0.0 < paired.value < inf:
-            ratio = paired.value**power
-    return ratio
-
-
 def _describe_speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
     """Return "1.50 x faster"."""
     ratio = paired_speedup(winner, other)
@@ -421,100 +522,58 @@ def _describe_failure(config: ConfigSummary) -> str:
     return f"misses it{count or ' within the budget'}"
 
 
-def _assess_certainty(
-    winner: ConfigSummary,
-    rivals: Sequence[ConfigSummary],
-    tied: Sequence[ConfigSummary],
-) -> tuple[Certainty, str]:
-    """Return the certainty of the winner's lead, and a phrase describing it."""
-    counts = sorted({len(config.group.rows) for config in (winner, *rivals)})
-    if counts == [1]:
-        certainty = Certainty.TIE if tied else Certainty.SINGLE_RUN
-        return certainty, "one run each, so significance is untested"
-    runs = f"{counts[0]} runs each"
-    if len(counts) > 1:
-        runs = f"{counts[0]} to {counts[-1]} runs each"
-    if len(tied) == len(rivals):
-        return Certainty.TIE, runs
-    leader = find_leader([winner, *rivals])
-    inconclusive = [
-        config.algorithm
-        for config in (leader.tied if leader else rivals)
-        if config not in tied
-    ]
-    if not inconclusive:
-        certainty = Certainty.TIE if tied else Certainty.SIGNIFICANT
-        return certainty, f"statistically significant, {runs}"
-    certainty = Certainty.TIE if tied else Certainty.INCONCLUSIVE
-    if len(inconclusive) == len(rivals) - len(tied):
-        return certainty, f"inconclusive with {runs}"
-    return certainty, (
-        f"inconclusive against {_list_names(inconclusive)}, otherwise statistically"
-        f" significant, {runs}"
+def _describe_evidence(verdict: Verdict) -> str:
+    """Return the number of runs, and which leads are significant."""
+    ranked = [*verdict.leaders, *verdict.behind]
+    runs = format_range([str(len(config.group.rows)) for config in ranked])
+    if runs == "1":
+        return "one run each, so significance is untested"
+    if not verdict.behind:
+        return f"{runs} runs each"
+    if not verdict.undecided:
+        return f"statistically significant, {runs} runs each"
+    if len(verdict.undecided) == len(verdict.behind):
+        return f"inconclusive with {runs} runs each"
+    names = _list_names([config.algorithm for config in verdict.undecided])
+    return (
+        f"inconclusive against {names}, otherwise statistically significant,"
+        f" {runs} runs each"
     )
 
 
-def _is_within_search_precision(winner: ConfigSummary, other: ConfigSummary) -> bool:
-    """Return whether another search could reverse the order of two tuned algorithms."""
-    both_tuned = winner.group.tuning is not None and other.group.tuning is not None
-    if not both_tuned or median_seconds(other) == inf:
-        return False
-    of_medians = median_seconds(other) / median_seconds(winner)
-    return min(of_medians, paired_speedup(winner, other)) < 1 + TOLERANCE
+def _find_doubts(
+    configs: Sequence[ConfigSummary],
+    invalid: Collection[str],
+    unresolved: Sequence[UnresolvedRival],
+) -> dict[str, str]:
+    """Return the `Verdict.doubts` of a condition, each with its details."""
+    doubts, no_winner = {}, no_winner_reason(configs)
+    ranked = [config for config in _contenders(configs) if config.has_result]
+    if ranked and not no_winner.startswith(UNLIKE_JOBS.capitalize()):
+        rivals = (
+            ranked if no_winner else [x for x in ranked if x.name != ranked[0].name]
+        )
+        if details := ranking_caveat(rivals, median_seconds(ranked[0])):
+            doubts[DISTURBED] = details
+
+    names: dict[str, list[str]] = {}
+    for config in configs:
+        if any(run.trial.id in invalid for run in config.group.rows):
+            names.setdefault("runs of {} fail verification", []).append(config.name)
+    for rival in () if no_winner else unresolved:
+        names.setdefault(rival.reason, []).append(rival.name)
+    reasons = [reason.format(_list_names(listed)) for reason, listed in names.items()]
+    if not no_winner and has_legacy([run for x in configs for run in x.group.rows]):
+        reasons.append("the times use the legacy definition, which is biased")
+    return doubts | {reason: reason for reason in reasons}
 
 
-def _is_tied(winner: ConfigSummary, other: ConfigSummary) -> bool:
-    """Return whether two times differ by less than their resolution or precision."""
-    if _is_within_search_precision(winner, other):
-        return True
-    leader = find_leader([winner, other])
-    lead = leader.runner_up if leader else None
-    if lead and lead.significant:
-        return False
-    equal = isclose(
-        median_seconds(winner), median_seconds(other)
-    )  # simulated times can be equal
-    return equal or bool(lead and lead.below_resolution and median_seconds(other) < inf)
-
-
-def _flag_disturbed(verdict: Verdict) -> Verdict:
-    """Return the verdict with a caveat if a quiet machine could give another one."""
-    if verdict.sentence.startswith(UNLIKE_JOBS.capitalize()):
-        return verdict
-    ranked = list(filter(_has_result, _contenders(verdict.configs)))
-    rivals = [config for config in ranked if config is not verdict.winner]
-    reason = ranking_caveat(rivals, min(map(median_seconds, ranked), default=0.0))
-    return _add_caveat(verdict, DISTURBED, reason) if reason else verdict
-
-
-def _flag_legacy(verdict: Verdict) -> Verdict:
-    """Return the verdict with a caveat if it rests on the legacy time to target."""
-    all_runs = [run for config in verdict.configs for run in config.group.rows]
-    if verdict.winner is None or not has_legacy(all_runs):
-        return verdict
-    return _add_caveat(verdict, "the times use the legacy definition, which is biased")
-
-
-def _flag_invalid(verdict: Verdict, invalid: Collection[str]) -> Verdict:
-    """Return the verdict with a caveat if any of its runs fails verification."""
-    names = [
-        config.algorithm
-        for config in verdict.configs
-        if any(run.trial.id in invalid for run in config.group.rows)
-    ]
-    if not names:
-        return verdict
-    return _add_caveat(verdict, f"runs of {_list_names(names)} fail verification")
-
-
-def _add_caveat(verdict: Verdict, doubt: str, details: str = "") -> Verdict:
-    """Return the verdict with a reason to doubt it; it is then never significant."""
-    sentence = f"{verdict.sentence} {DO_NOT_RELY}: {details or doubt}."
-    certainty = verdict.certainty
-    if certainty is Certainty.SIGNIFICANT:
-        certainty = Certainty.INCONCLUSIVE
-    doubts = (*verdict.doubts, doubt)
-    return replace(verdict, sentence=sentence, certainty=certainty, doubts=doubts)
+def _keep_best_forms(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Return the first configuration of each name, preferring those that can win."""
+    best: dict[str, ConfigSummary] = {}
+    for config in (*_contenders(configs), *configs):
+        best.setdefault(config.name, config)
+    return [config for config in configs if best[config.name] is config]
 
 
 def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
@@ -523,7 +582,7 @@ def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
     if time < inf:
         return time, config.is_control, 0.0, 0.0
     share = config.group.reached / len(config.group.rows)
-    return inf, not _has_result(config), -share, _final_loss(config)
+    return inf, not config.has_result, -share, _final_loss(config)
 
 
 def _final_loss(config: ConfigSummary) -> float:
@@ -536,19 +595,11 @@ def _contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
 
 
 def _has_target(config: ConfigSummary) -> bool:
-    return bool(config.group.first.trial.target)
-
-
-def _has_result(config: ConfigSummary) -> bool:
-    """Return False if any run crashed or is unreadable, so that its time is unknown."""
-    return not any(run.status in ("crashed", "unreadable") for run in config.group.rows)
+    return bool(config.trial.target)
 
 
 def _learning_rates(configs: Sequence[ConfigSummary]) -> set[object]:
-    return {
-        config.group.first.trial.factors.get("optimizer.lr")
-        for config in _contenders(configs)
-    }
+    return {config.trial.factors.get("optimizer.lr") for config in _contenders(configs)}
 
 
 def _list_names(names: Sequence[str], separator: str = ", ") -> str:

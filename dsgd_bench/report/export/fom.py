@@ -41,6 +41,9 @@ COUNTED_OUTCOMES = {
 
 RULE_KEY = "algorithm.rule"
 
+OPTIONAL_KEYS = (labels.ACCUMULATION_KEY, labels.PARAMETERS_KEY)
+"""Settings that appear only in the names of the trials that have them."""
+
 NOT_RUN = ("crashed", "unreadable")
 """Statuses of runs that have no metrics."""
 
@@ -147,7 +150,7 @@ def trial_names(
         parts += [
             f"{name}={_format_setting(row, name)}"
             for name in varying
-            if name != labels.ACCUMULATION_KEY or name in row.trial.factors
+            if name not in OPTIONAL_KEYS or name in row.trial.factors
         ]
         parts += [f"seed={row.trial.seed}"] * seeds
         names_by_trial[row.trial.study, row.trial.id] = ",".join(map(token, parts))

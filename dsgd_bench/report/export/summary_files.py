@@ -110,7 +110,7 @@ def _markdown_opening(study: StudyReport) -> list[str]:
             *map(renderers.render_markdown, overview.answer_tables),
             *map(_markdown_note, overview.notes),
             safe(study.heading),
-            safe(study.control_warning) if overview.trains_to_target else "",
+            safe(study.control_warning) if overview.has_grid else "",
         ]
     parts += [part for each in overview.tables for part in _markdown_section(each)]
     parts += map(safe, overview.sentences)

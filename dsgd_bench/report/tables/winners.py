@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
+from dsgd_bench.analysis.leader import paired_speedup
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.analysis.winners import (
     Coordinates,
@@ -13,7 +14,6 @@ from dsgd_bench.analysis.winners import (
     winner_map,
 )
 from dsgd_bench.compat.renamed_settings import current_key
-from dsgd_bench.report.answer.verdict import paired_speedup
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes, format_ranks
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.tables.numbers import MISSING, TIMES, format_number, format_si

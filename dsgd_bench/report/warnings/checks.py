@@ -6,7 +6,7 @@ remedy.
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import wraps
 from math import inf
 from typing import Any, Literal
@@ -38,7 +38,7 @@ from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.conditions import describe_configs
+from dsgd_bench.report.conditions import describe_configs, label_slowdowns
 from dsgd_bench.report.provenance import (
     flatten_provenance,
     machine_settings,
@@ -109,15 +109,24 @@ class WarningContext:
         The configurations in the study's results table.
     collected : CollectedTrials
         The contents of the study folder, including unreadable and unfinished trials.
+    verdicts : sequence of Verdict
+        The ranking of each condition, if the study ranks its runs.
     """
 
     configs: Sequence[ConfigSummary]
     collected: CollectedTrials
+    verdicts: Sequence[verdict.Verdict] = ()
 
     @property
     def rows(self) -> list[RunMetrics]:
         """Every run of the study."""
         return [run for config in self.configs for run in config.group.rows]
+
+    @property
+    def best_forms(self) -> list[ConfigSummary]:
+        """The configurations, without those that another form of their row beats."""
+        beaten = verdict.list_beaten_trials(self.verdicts)
+        return [config for config in self.configs if config.trial.id not in beaten]
 
     def of_recorded_runs(self) -> "WarningContext":
         """Return the context without the runs that have left no readable trace."""
@@ -126,7 +135,7 @@ class WarningContext:
         ]
         if len(rows) == len(self.rows):
             return self
-        return WarningContext(tuple(compare_configs(group_runs(rows))), self.collected)
+        return replace(self, configs=tuple(compare_configs(group_runs(rows))))
 
 
 def check_crashed(context: WarningContext) -> Iterator[str]:
@@ -273,7 +282,7 @@ def check_diverged(context: WarningContext) -> Iterator[str]:
 def check_not_exercised(context: WarningContext) -> Iterator[str]:
     """Warn about runs that ended before the algorithm's mechanism acted."""
     messages = (
-        f"{config.algorithm}"
+        f"{config.name}"
         f" {'reached the target' if config.group.reached else 'ended'} within"
         f" {phase.name}, so those runs say nothing about the algorithm and cannot win."
         f" Train for longer, or {phase.remedy}."
@@ -286,9 +295,10 @@ def check_not_exercised(context: WarningContext) -> Iterator[str]:
 def check_balanced_baseline(context: WarningContext) -> Iterator[str]:
     """Warn about a winner over a straggler that did not face balanced all-reduce."""
     winners = [
-        result.winner.algorithm
-        for result in verdict.decide(context.configs)
+        result.winner.name
+        for result in context.verdicts
         if result.winner
+        and not result.doubts
         and len(result.configs) > 1
         and _lacks_balancing(result.configs)
     ]
@@ -304,8 +314,8 @@ def check_balanced_baseline(context: WarningContext) -> Iterator[str]:
 def check_no_traffic(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms that send nothing yet come close to the best time."""
     names = [
-        config.algorithm
-        for result in verdict.decide(context.configs)
+        config.name
+        for result in context.verdicts
         if result.winner and result.measure == verdict.TO_TARGET
         for config in result.configs
         if _sent_nothing(config)
@@ -325,7 +335,7 @@ def check_no_traffic(context: WarningContext) -> Iterator[str]:
 def check_target_never_reached(context: WarningContext) -> Iterator[str]:
     """Warn, once per target, about configurations in which no run reached it."""
     missed_by: dict[str, list[ConfigSummary]] = {}
-    for config in context.configs:
+    for config in context.best_forms:
         group, target = config.group, config.group.first.trial.target
         if target and not (group.reached or config.is_control or _left_target(config)):
             missed_by.setdefault(target, []).append(config)
@@ -348,7 +358,7 @@ def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
     }
     configs = [
         config
-        for config in context.configs
+        for config in context.best_forms
         if misses[id(config)] > 0 and config.group.reached and not config.is_control
     ]
     if configs:
@@ -361,7 +371,9 @@ def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
 
 def check_target_not_sustained(context: WarningContext) -> Iterator[str]:
     """Warn about runs that met the target but did not stay there."""
-    if configs := [c for c in context.configs if _left_target(c) and not c.is_control]:
+    if configs := [
+        c for c in context.best_forms if _left_target(c) and not c.is_control
+    ]:
         count = sum(map(_left_target, configs))
         yield (
             f"{_share_of_runs(count, configs, context)} met the target but did not stay"
@@ -908,9 +920,9 @@ def _count_runs(runs: Sequence[RunMetrics], config: ConfigSummary) -> str:
 
 def _config_label(config: ConfigSummary) -> str:
     """Return a configuration's label: its case, algorithm and slowdown."""
-    parts = [config.case, config.algorithm]
+    parts = [config.case, config.name]
     if config.group.first.trial.slowdown != "none":
-        parts.append(config.group.first.trial.slowdown)
+        parts.append(label_slowdowns([config])[config.trial.slowdown])
     return ", ".join(part for part in parts if part)
 
 

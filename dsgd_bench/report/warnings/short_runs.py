@@ -18,14 +18,14 @@ def short_run_caveat(rankings: Sequence[Sequence[ConfigSummary]]) -> str:
     """
     short = []
     for configs in rankings:
-        references = (c for c in configs if c.is_reference and _steps(c) < inf)
-        baseline = next(references, configs[0])
+        baselines = [x for x in configs if x.trial.is_all_reduce and _steps(x) < inf]
+        baseline = max(baselines, key=_steps, default=configs[0])
         steps, rarest = _steps(baseline), max(configs, key=_period)
         if steps < max(MIN_STEPS, MIN_PERIODS * _period(rarest)):
             count = max(1, int(steps))
-            reason = f"{baseline.algorithm} needs only {pluralize(count, 'step')}"
+            reason = f"{baseline.name} needs only {pluralize(count, 'step')}"
             if steps >= MIN_STEPS:
-                reason += f", fewer than {MIN_PERIODS} periods of {rarest.algorithm}"
+                reason += f", fewer than {MIN_PERIODS} periods of {rarest.name}"
             short.append((steps, reason))
     if not short:
         return ""

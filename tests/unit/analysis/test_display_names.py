@@ -6,7 +6,8 @@ from msgspec.structs import replace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.display_names import name_algorithms, name_kind
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.slowdowns.kinds import KINDS
 from tests.support.runs import synthetic
 
 
@@ -18,8 +19,7 @@ def run(kind, ranks=4, lr=0.1, **settings):
 
 def names_of(*runs):
     configs = compare_configs(group_runs(runs))
-    names = name_algorithms(configs)
-    return sorted(names[config.algorithm] for config in configs)
+    return sorted(config.name for config in configs)
 
 
 @pytest.mark.parametrize(
@@ -41,6 +41,16 @@ def test_every_algorithm_has_a_short_name_of_its_own():
     names = set(map(name_kind, ALGORITHMS))
     assert len(names) == len(ALGORITHMS)
     assert not [name for name in names if len(name) > 26 or "," in name]
+
+
+def test_every_algorithm_and_slowdown_declares_its_name():
+    assert all(entry.display_name for entry in (*ALGORITHMS.values(), *KINDS.values()))
+
+
+def test_forms_share_a_row_unless_they_compete():
+    plain, bucketed = "allreduce", "allreduce-bucketed"
+    assert names_of(run(plain, 4), run(bucketed, 8)) == ["all-reduce"] * 2
+    assert len(set(names_of(run(plain), run(bucketed)))) == 2
 
 
 def test_settings_that_follow_the_size_leave_one_name():

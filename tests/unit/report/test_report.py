@@ -189,7 +189,7 @@ def test_page_is_self_contained_and_shows_all_warnings(written):
     for warning in result.studies[0].warnings:
         if warning.kind != "few-repeats":  # the answer says it
             assert warning.text.split("'")[0][:60] in text
-    assert text.count("study.repeats") == 1
+    assert text.count("<dt>Next") == 1
 
 
 def test_analysis_imports_neither_hdf5_nor_mpi_nor_matplotlib():

@@ -1,23 +1,27 @@
-"""A study as a grid of algorithms, sizes and conditions, and the part that is drawn."""
+"""The cells of a study's grid, and the part that is drawn."""
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import TypeAlias, TypeVar
 
-from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.display_names import name_algorithms, without_hashes
+from dsgd_bench.analysis.comparison import DISTURBANCE_PREFIXES, ConfigSummary
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN
+from dsgd_bench.analysis.labels import PARAMETERS_KEY, RECOVERY_KEY
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer.grid import NO_SLOWDOWN, name_slowdowns
-from dsgd_bench.report.answer.table import FAILED, describe_miss
+from dsgd_bench.report.answer.grid import (
+    FAILED,
+    Column,
+    choose_headline,
+    describe_outcome,
+)
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 
-MAX_PANELS = 3
+MAX_PANELS = 4
 """Number of conditions that a figure shows; its CSV file has all of them."""
 
-REACHED = "reached"
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -29,12 +33,13 @@ class Cell:
     Attributes
     ----------
     config : ConfigSummary
+        The algorithm's best form.
     name : str
-        The algorithm's display name, which is equal at all sizes.
-    size, unit
-        The number of nodes if it tells the study's sizes apart, or else of ranks.
-    settings, slowdown : str
-        The condition: other settings that vary at one size, and the slowdown.
+        The name of its row.
+    size, unit, settings, slowdown
+        Those of its `Column`.
+    is_headline : bool
+        Whether the answer opens with its column.
     """
 
     config: ConfigSummary
@@ -43,6 +48,7 @@ class Cell:
     unit: str
     settings: str
     slowdown: str
+    is_headline: bool
 
     @property
     def trial(self) -> TrialInfo:
@@ -52,7 +58,7 @@ class Cell:
     @property
     def condition(self) -> str:
         """The title of the cell's panel."""
-        return ", ".join(filter(None, (self.settings, self.slowdown)))
+        return ", ".join(filter(None, (self.settings, self.slowdown))) or NO_SLOWDOWN
 
     @property
     def size_label(self) -> str:
@@ -67,7 +73,21 @@ class Cell:
     @property
     def outcome(self) -> str:
         """`REACHED` if the cell has a time, or else its word in the table of times."""
-        return describe_miss(self.config) or REACHED
+        return describe_outcome(self.config)
+
+    @property
+    def parameters(self) -> int:
+        """The emulated size of the model; 0 if it has its real size."""
+        return int(self.trial.factors.get(PARAMETERS_KEY, 0))
+
+    def describe_disturbance(self, ignored: tuple[str, ...]) -> Hashable:
+        """Return the settings of the slowdown and the failures, except some."""
+        return frozenset(
+            (key, value)
+            for key, value in self.trial.factors.items()
+            if key.startswith(DISTURBANCE_PREFIXES)
+            and key not in (*ignored, RECOVERY_KEY)
+        )
 
     def identify(self) -> Record:
         """Return the first columns of the cell's rows in a figure's CSV file."""
@@ -84,51 +104,15 @@ class Cell:
 Cells: TypeAlias = Sequence[Cell]
 
 
-def list_cells(configs: Sequence[ConfigSummary]) -> list[Cell]:
-    """Return a cell for each configuration of a study."""
-    names = without_hashes(name_algorithms(configs))
-    nodes = _map_ranks_to_nodes(configs)
-    settings = _find_free_settings(configs)
-    slowdowns = name_slowdowns([config.group.first.trial for config in configs])
-    cells = []
-    for config in configs:
-        trial = config.group.first.trial
-        own_settings = [part for part in config.case.split(", ") if part in settings]
-        cell = Cell(
-            config,
-            names[config.algorithm],
-            size=nodes.get(trial.ranks, trial.ranks),
-            unit="node" if nodes else "rank",
-            settings=", ".join(own_settings),
-            slowdown=slowdowns[trial.slowdown] or NO_SLOWDOWN,
-        )
-        cells.append(cell)
-    return cells
-
-
-def _map_ranks_to_nodes(configs: Sequence[ConfigSummary]) -> dict[int, int]:
-    """Return the nodes of each number of ranks; nothing unless they map one to one."""
-    ranks = {config.group.first.trial.ranks for config in configs}
-    pairs = {
-        (config.group.first.trial.ranks, config.group.nodes)
-        for config in configs
-        if config.group.nodes  # unknown after a crash
-    }
-    nodes = dict(pairs)
-    is_one_to_one = len(ranks) == len(pairs) == len(set(nodes.values()))
-    return nodes if is_one_to_one and max(nodes.values(), default=0) > 1 else {}
-
-
-def _find_free_settings(configs: Sequence[ConfigSummary]) -> set[str]:
-    """Return the parts of the cases that do not follow from the number of ranks."""
-    cases: dict[int, list[set[str]]] = {}
-    for config in configs:
-        ranks = config.group.first.trial.ranks
-        cases.setdefault(ranks, []).append(set(config.case.split(", ")))
-    free: set[str] = set()
-    for parts in cases.values():
-        free |= set.union(*parts) - set.intersection(*parts)
-    return free
+def list_cells(columns: Sequence[Column], order: Sequence[ConfigSummary]) -> list[Cell]:
+    """Return the cells of the answer's table, in the given `order`."""
+    headline = choose_headline(columns) if columns else None
+    cells = {}
+    for column in columns:
+        place = column.size, column.unit, column.settings, column.slowdown
+        for config in column.verdict.rows:
+            cells[id(config)] = Cell(config, config.name, *place, column is headline)
+    return [cells[id(config)] for config in order if id(config) in cells]
 
 
 def group_cells(
@@ -164,7 +148,7 @@ def at_largest_size(cells: Cells) -> Cells:
 
 
 def choose_panels(conditions: Sequence[Cells]) -> list[Cells]:
-    """Return up to `MAX_PANELS` conditions, preferring the strongest of each kind."""
+    """Return up to `MAX_PANELS` conditions: the headline, and each kind's strongest."""
     by_kind: dict[object, list[int]] = {}
     for index, (cell, *_) in enumerate(conditions):
         kind = None if cell.is_undisturbed else cell.trial.factors.get("slowdown.kind")
@@ -173,8 +157,12 @@ def choose_panels(conditions: Sequence[Cells]) -> list[Cells]:
         max(indices, key=lambda index: slowdown_factor(conditions[index][0]))
         for indices in by_kind.values()
     ]
-    others = [index for index in range(len(conditions)) if index not in strongest]
-    return [conditions[index] for index in sorted((strongest + others)[:MAX_PANELS])]
+
+    def preference(index: int) -> tuple[bool, bool]:
+        return not any(x.is_headline for x in conditions[index]), index not in strongest
+
+    chosen = sorted(range(len(conditions)), key=preference)[:MAX_PANELS]
+    return [conditions[index] for index in sorted(chosen)]
 
 
 def slowdown_factor(cell: Cell) -> float:

@@ -3,12 +3,15 @@
 import textwrap
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from math import inf
 from typing import Any
 
 import numpy as np
 from matplotlib.axes import Axes
 from numpy.lib.stride_tricks import sliding_window_view
 
+from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import loss, style
 from dsgd_bench.report.figures.key import cells as grid
@@ -25,6 +28,9 @@ from dsgd_bench.report.figures.target_quantity import Quantity, plotted_quantity
 
 SMOOTHED_POINTS = 11
 """Window of the running median, of the `loss.MEDIAN_CURVE_POINTS` of a curve."""
+
+TIME_HEADROOM, MAX_TIME_RANGE = 1.15, 20.0
+"""Length of a time axis, as a multiple of the last and at most of the first time."""
 
 MARKED_PROGRESS = 0.15, 0.6
 """The part of the way to the target over which the curves' open markers are spread, so
@@ -45,16 +51,13 @@ def find_quantity(panels: Panels) -> Quantity:
 
 
 def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
-    """Draw one curve per algorithm, on axes that all panels share."""
+    """Draw one curve per algorithm, each panel on its own linear time axis."""
     configs = [cell.config for cell in chain(*panels)]
     quantity, lines = find_quantity(panels), style_lines(cells)
     scale = loss.set_loss_axis(all_axes[0], configs, quantity)
-    window = loss.set_time_axis(all_axes[0], configs, quantity)
-    time_label = "time [s]"
-    if window.linear_until:
-        time_label += f", log scale above {window.linear_until:g}"
 
     for axes, panel in zip(all_axes, panels, strict=True):
+        _set_time_axis(axes, panel, quantity)
         marked = np.linspace(*MARKED_PROGRESS, len(panel))
         for cell, progress in zip(panel, marked, strict=True):
             line = lines[cell.name]
@@ -77,8 +80,19 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
                 label="target",
             )
         axes.set_title(f"{panel[0].size_label}, {panel[0].condition}")
-        axes.set(xlabel=time_label, ylabel=textwrap.fill(quantity.name, 18))
-        add_note(axes, _list_remarks(panel))
+        axes.set(xlabel="time [s]", ylabel=textwrap.fill(quantity.name, 18))
+        add_note(axes, _list_remarks(panel, axes.get_xlim()[1]))
+
+
+def _set_time_axis(axes: Axes, panel: Cells, quantity: Quantity) -> None:
+    """End the axis soon after the last time to target, or with the runs."""
+    times = [median_seconds(x.config) for x in panel if not x.config.is_control]
+    if reached := [time for time in times if 0.0 < time < inf]:
+        end = min(TIME_HEADROOM * max(reached), MAX_TIME_RANGE * min(reached))
+    else:
+        curves = [quantity.curve(run) for x in panel for run in x.config.group.rows]
+        end = max((curve[-1][0] for curve in curves if curve), default=0.0)
+    axes.set_xlim(0.0, end or 1.0)
 
 
 def _plot_curve(
@@ -113,11 +127,13 @@ def _smooth(values: np.ndarray) -> np.ndarray:
     return np.median(sliding_window_view(padded, SMOOTHED_POINTS), axis=1)
 
 
-def _list_remarks(panel: Cells) -> dict[str, list[str]]:
+def _list_remarks(panel: Cells, end: float) -> dict[str, list[str]]:
     remarks: dict[str, list[str]] = {}
     for cell in panel:
-        if cell.outcome != grid.REACHED:
+        if cell.outcome != REACHED:
             remarks.setdefault(cell.outcome, []).append(cell.name)
+        elif median_seconds(cell.config) > end:
+            remarks.setdefault("beyond the axis", []).append(cell.name)
         elif cell.config.unfinished_phase:
             remarks.setdefault("in warm-up or first period", []).append(cell.name)
     return remarks
@@ -149,4 +165,6 @@ def records(cells: Cells) -> Iterator[Record]:
                 }
 
 
-FIGURE = KeyFigure("convergence", "Convergence", choose_panels, plot, describe, records)
+FIGURE = KeyFigure(
+    "convergence", "Convergence", choose_panels, plot, describe, records, shares_x=False
+)

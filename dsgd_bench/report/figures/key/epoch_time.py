@@ -2,27 +2,21 @@
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
-from math import nan
 
 import numpy as np
 from matplotlib.axes import Axes
 
-from dsgd_bench.analysis.comparison import DISTURBANCE_PREFIXES
-from dsgd_bench.analysis.labels import RECOVERY_KEY
 from dsgd_bench.analysis.metrics.straggler import predicted_slowdown
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import estimate_fields
-from dsgd_bench.report.figures.drawing import label_log_axis
 from dsgd_bench.report.figures.key import cells as grid
 from dsgd_bench.report.figures.key.cells import Cell, Cells, slowdown_factor
 from dsgd_bench.report.figures.key.panels import (
     GUIDE_STYLE,
     KeyFigure,
     Panels,
-    add_note,
-    has_repeats,
-    style_lines,
-    tick_at,
+    describe_bars,
+    plot_estimates,
 )
 
 
@@ -46,13 +40,7 @@ def choose_panels(cells: Cells) -> Panels:
 
 
 def _describe_all_but_factor(cell: Cell) -> Hashable:
-    ignored = ("slowdown.factor", RECOVERY_KEY)
-    disturbance = frozenset(
-        (key, value)
-        for key, value in cell.trial.factors.items()
-        if key.startswith(DISTURBANCE_PREFIXES) and key not in ignored
-    )
-    return cell.size, cell.settings, disturbance
+    return cell.size, cell.settings, cell.describe_disturbance(("slowdown.factor",))
 
 
 def _count_factors(series: Cells) -> int:
@@ -63,47 +51,39 @@ def _count_factors(series: Cells) -> int:
 def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
     """Draw the seconds per epoch of each algorithm, over the ideal ones."""
     (axes,), (panel,) = all_axes, panels
-    lines = style_lines(cells)
     factors = np.geomspace(1.0, slowdown_factor(panel[-1]), 40)
     for ideal in _predict_seconds(panel, factors):
         axes.plot(factors, ideal, label="ideal", **GUIDE_STYLE)
-
-    remarks: dict[str, list[str]] = {}
-    for name, own_cells in grid.split_algorithms(panel).items():
-        seconds = []
-        for cell in own_cells:
-            time, factor = cell.config.group.time_per_epoch, slowdown_factor(cell)
-            seconds.append(time.value if time else nan)
-            if time and time.count > 1:
-                axes.vlines(factor, time.low, time.high, lines[name]["color"], lw=0.7)
-        axes.plot(list(map(slowdown_factor, own_cells)), seconds, **lines[name])
-        for outcome in sorted({cell.outcome for cell in own_cells} - {grid.REACHED}):
-            remarks.setdefault(outcome, []).append(name)
-
-    tick_at(axes, map(slowdown_factor, panel), limit=8)
-    axes.set(yscale="log", xlabel="slowdown factor", ylabel="time per epoch [s]")
+    plot_estimates(
+        axes, panel, cells, slowdown_factor, lambda x: x.config.group.time_per_epoch
+    )
+    axes.set(xlabel="slowdown factor", ylabel="time per epoch [s]")
     axes.set_title(_name_series(panel[-1]))
-    label_log_axis(axes.yaxis)
-    add_note(axes, remarks)
 
 
 def _name_series(cell: Cell) -> str:
-    """Return the size and the condition without its factor: "slowdown on rank 0"."""
-    slowdown = re.sub(r"^[\d.e+]+x ", "slowdown ", cell.trial.slowdown)
+    """Return the size and the condition without its factor: "one rank slower"."""
+    slowdown = re.sub(r"[\d.e+]+(x| times) ", "", cell.slowdown)
     return ", ".join(filter(None, (cell.size_label, cell.settings, slowdown)))
 
 
 def _predict_seconds(panel: Cells, factors: np.ndarray) -> list[list[float]]:
     """Return the times if all workers wait for a constant straggler, and if none do."""
     first, trial = panel[0], panel[-1].trial
-    time = first.config.group.time_per_epoch
-    if time is None or not first.is_undisturbed or trial.slow_factor is None:
+    # An ideal epoch consists only of the gradients.
+    computing = [
+        time.value * (cell.config.group.shares.get("compute") or 1.0)
+        for cell in panel
+        if cell.is_undisturbed and (time := cell.config.group.time_per_epoch)
+    ]
+    if not computing or trial.slow_factor is None:
         return []
     workers = first.trial.workers
     slow = max(cell.trial.slow_ranks for cell in panel if cell.name == first.name)
     return [
         [
-            time.value * predicted_slowdown(workers, slow, factor, synchronous=waits)
+            min(computing)
+            * predicted_slowdown(workers, slow, factor, synchronous=waits)
             for factor in factors
         ]
         for waits in (True, False)
@@ -115,9 +95,7 @@ def describe(panels: Panels, _cells: Cells) -> str:
     text = "Time per epoch against the factor of the slowdown."
     if _predict_seconds(panels[0], np.ones(1)):
         text += " The ideal lines apply if all workers wait for it, and if none does."
-    if has_repeats(panels):
-        text += " Bars are confidence intervals, or ranges below 6 runs."
-    return text
+    return text + describe_bars(panels)
 
 
 def records(cells: Cells) -> Iterator[Record]:

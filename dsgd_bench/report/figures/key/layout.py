@@ -10,7 +10,7 @@ from matplotlib.figure import Figure, SubFigure
 
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import add_legend
-from dsgd_bench.report.figures.key.cells import Cells, split_conditions
+from dsgd_bench.report.figures.key.cells import MAX_PANELS, Cells, split_conditions
 from dsgd_bench.report.figures.key.panels import KeyFigure, Panels
 
 COLUMN_INCHES = 3.3
@@ -20,7 +20,6 @@ PANEL_INCHES, LABEL_INCHES, ROW_INCHES, LEGEND_INCHES = 2.0, 0.55, 2.15, 0.25
 """Widths of a panel and its labels in the overview; heights of a row and the legend."""
 
 PANEL_GAP_INCHES = 0.2
-MAX_PANELS_PER_ROW = 4
 TITLE_CHARACTERS_PER_INCH = 19
 LEGEND_CHARACTERS = 44
 TICK_POINTS = 7.0
@@ -79,7 +78,7 @@ def draw_column(parts: Sequence[Part], cells: Cells) -> Figure:
 
 @mpl.rc_context(PRINT_PARAMS)
 def draw_overview(parts: Sequence[Part], cells: Cells) -> Figure:
-    """Draw the parts in one or two rows, under one legend."""
+    """Draw the parts in rows, under one legend."""
     rows = _arrange(parts)
     width = max(sum(part.row_width for part in row) for row in rows)
     size = max(width, 1.5 * COLUMN_INCHES), LEGEND_INCHES + ROW_INCHES * len(rows)
@@ -96,19 +95,22 @@ def draw_overview(parts: Sequence[Part], cells: Cells) -> Figure:
     return figure
 
 
-def _arrange(parts: Sequence[Part]) -> list[Sequence[Part]]:
-    """Return the rows; the first two parts, which have most panels, each begin one."""
-    if len(parts) == 4:
-        return [parts[::2], parts[1::2]]
-    if sum(len(part.panels) for part in parts) <= MAX_PANELS_PER_ROW:
-        return [parts]
-    return [parts[:1], parts[1:]]
+def _arrange(parts: Sequence[Part]) -> list[list[Part]]:
+    """Return the rows, which have the parts in their order."""
+    rows: list[list[Part]] = [[]]
+    for part in parts:
+        if sum(len(x.panels) for x in (*rows[-1], part)) > MAX_PANELS:
+            rows.append([])
+        rows[-1].append(part)
+    return rows
 
 
 def _draw_part(place: SubFigure, part: Part, cells: Cells, *, is_stacked: bool) -> None:
     count = len(part.panels)
     rows, columns = (count, 1) if is_stacked else (1, count)
-    grid = place.subplots(rows, columns, sharex=True, sharey=True, squeeze=False)
+    grid = place.subplots(
+        rows, columns, sharex=part.figure.shares_x, sharey=True, squeeze=False
+    )
     part.figure.plot(list(grid.flat), part.panels, cells)
     panel_inches = (place.bbox.width / place.dpi - LABEL_INCHES) / columns
     characters = int(TITLE_CHARACTERS_PER_INCH * (panel_inches - PANEL_GAP_INCHES))
@@ -118,6 +120,8 @@ def _draw_part(place: SubFigure, part: Part, cells: Cells, *, is_stacked: bool) 
         # Ticks are created during saving, when `PRINT_PARAMS` no longer apply.
         axes.tick_params(labelsize=TICK_POINTS, length=2, width=0.5, pad=2)
         axes.label_outer()
+        if not part.figure.shares_x:
+            axes.tick_params(labelbottom=True)
     if part.letter:
         heading = f"  ({part.letter}) {part.figure.title}"
         place.suptitle(heading, x=0, ha="left", size=8.5, weight="bold")

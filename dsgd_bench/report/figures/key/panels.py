@@ -3,16 +3,21 @@
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
+from math import nan
 from typing import Any, NamedTuple, TypeAlias
 
 from matplotlib.axes import Axes
 from matplotlib.lines import Line2D
 from matplotlib.ticker import NullLocator
 
-from dsgd_bench.report.answer.table import MISSED
+from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.report.answer.grid import MISSED, REACHED
 from dsgd_bench.report.export.fields import Record
 from dsgd_bench.report.figures import style
-from dsgd_bench.report.figures.key.cells import Cells, split_algorithms
+from dsgd_bench.report.figures.drawing import label_log_axis
+from dsgd_bench.report.figures.key.cells import Cell, Cells, split_algorithms
 
 Panels: TypeAlias = Sequence[Cells]
 """The cells of each panel of a figure."""
@@ -46,7 +51,7 @@ NOTE_CHARACTERS, MAX_NOTE_LINES = 26, 3
 
 
 class KeyFigure(NamedTuple):
-    """One of the four figures, which draws itself into the axes that it is given.
+    """A key figure, which draws itself into the axes that it is given.
 
     Attributes
     ----------
@@ -62,6 +67,8 @@ class KeyFigure(NamedTuple):
         Returns the points of all cells, including those that no panel shows.
     is_stacked : bool
         Whether, in one column of a paper, its panels stand above each other.
+    shares_x : bool
+        Whether its panels have one horizontal axis.
     """
 
     name: str
@@ -71,6 +78,7 @@ class KeyFigure(NamedTuple):
     describe: Callable[[Panels, Cells], str]
     records: Callable[[Cells], Iterable[Record]]
     is_stacked: bool = True
+    shares_x: bool = True
 
 
 def style_lines(cells: Cells) -> LineStyles:
@@ -99,7 +107,7 @@ def style_lines(cells: Cells) -> LineStyles:
             "markerfacecolor": "none",
             "zorder": 2.0,
         }
-        if config.is_reference:
+        if config.is_reference or name == name_kind(REFERENCE):
             lines[name] |= {"color": style.TEXT_COLOR, "linewidth": 0.7, "zorder": 3.0}
         elif config.is_control:
             lines[name] |= {"linestyle": ":", "marker": "x", "markersize": 4}
@@ -144,6 +152,40 @@ def tick_at(axes: Axes, values: Iterable[float], limit: int) -> None:
     axes.xaxis.set_minor_locator(NullLocator())
     margin = (ordered[-1] / ordered[0]) ** 0.1
     axes.set_xlim(ordered[0] / margin, ordered[-1] * margin)
+
+
+def plot_estimates(
+    axes: Axes,
+    panel: Cells,
+    cells: Cells,
+    read_x: Callable[[Cell], float],
+    read_y: Callable[[Cell], Estimate | None],
+) -> None:
+    """Draw a line with bars for each algorithm of a panel, on logarithmic axes."""
+    lines = style_lines(cells)
+    remarks: dict[str, list[str]] = {}
+    for name, own_cells in split_algorithms(panel).items():
+        values = []
+        for cell in own_cells:
+            time = read_y(cell)
+            values.append(time.value if time else nan)
+            if time and time.count > 1:
+                axes.vlines(
+                    read_x(cell), time.low, time.high, lines[name]["color"], lw=0.7
+                )
+        axes.plot(list(map(read_x, own_cells)), values, **lines[name])
+        for outcome in sorted({cell.outcome for cell in own_cells} - {REACHED}):
+            remarks.setdefault(outcome, []).append(name)
+    tick_at(axes, map(read_x, panel), limit=8)
+    axes.set_yscale("log")
+    label_log_axis(axes.yaxis)
+    add_note(axes, remarks)
+
+
+def describe_bars(panels: Panels) -> str:
+    """Return the sentence that ends a caption if the figure has bars."""
+    sentence = " Bars are confidence intervals, or ranges below 6 runs."
+    return sentence if has_repeats(panels) else ""
 
 
 def has_repeats(panels: Panels) -> bool:

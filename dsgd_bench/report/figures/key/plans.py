@@ -6,12 +6,24 @@ from pathlib import Path
 
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures.drawing import FigurePlan, file_stem
-from dsgd_bench.report.figures.key import convergence, epoch_time, speedup, staleness
+from dsgd_bench.report.figures.key import (
+    convergence,
+    epoch_time,
+    link_rate,
+    speedup,
+    staleness,
+)
 from dsgd_bench.report.figures.key.cells import Cells, list_cells
 from dsgd_bench.report.figures.key.layout import Part, draw_column, draw_overview
 from dsgd_bench.report.study import StudyReport
 
-FIGURES = (convergence.FIGURE, speedup.FIGURE, epoch_time.FIGURE, staleness.FIGURE)
+FIGURES = (
+    convergence.FIGURE,
+    speedup.FIGURE,
+    epoch_time.FIGURE,
+    staleness.FIGURE,
+    link_rate.FIGURE,
+)
 
 WITHOUT_TARGET = (epoch_time.FIGURE, staleness.FIGURE)
 """The figures that a study without a target draws on request."""
@@ -23,7 +35,7 @@ PRINT_DPI = 300
 
 def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
     """Yield the overview, and then each key figure for which the study has data."""
-    cells = list_cells(study.configs)
+    cells = list_cells(study.columns, study.configs)
     aimed = [cell for cell in cells if cell.trial.target]
     cells = aimed or cells
     parts = []
@@ -52,7 +64,7 @@ def _plan_overview(
     stem = file_stem(study.name)
     shown, sentences = [], []
     index: list[Record] = []
-    for letter, (figure, all_panels, _) in zip("abcd", parts, strict=False):
+    for letter, (figure, all_panels, _) in zip("abcde", parts, strict=False):
         panels = all_panels
         if figure is staleness.FIGURE:
             panels = [max(all_panels, key=staleness.largest_staleness)]

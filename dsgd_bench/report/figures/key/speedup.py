@@ -13,6 +13,7 @@ from matplotlib.transforms import ScaledTranslation
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import estimate_fields
 from dsgd_bench.report.figures import style
@@ -24,7 +25,7 @@ from dsgd_bench.report.figures.key.panels import (
     KeyFigure,
     LineStyles,
     Panels,
-    has_repeats,
+    describe_bars,
     style_lines,
     tick_at,
 )
@@ -47,6 +48,7 @@ def find_baselines(cells: Cells) -> dict[str, Cell]:
         return (
             cell.config.is_control,
             not cell.is_undisturbed,
+            not cell.trial.is_all_reduce,
             not cell.config.is_reference,
             cell.size,
             median_seconds(cell.config),
@@ -88,7 +90,12 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
     all_axes[0].set_yscale("log")
     for axes, panel, baseline in zip(all_axes, panels, shown, strict=True):
         linear = np.array(sizes) / baseline.size
-        axes.plot(sizes, linear, label="ideal", **GUIDE_STYLE)
+        axes.plot(
+            sizes,
+            linear,
+            label="linear speedup",
+            **GUIDE_STYLE | {"linestyle": (0, (1, 0.6))},
+        )
         for own_cells in grid.split_algorithms(panel).values():
             _plot_algorithm(axes, own_cells, baseline, lines)
         axes.set(title=panel[0].condition, xlabel=f"{baseline.unit}s", ylabel=label)
@@ -127,7 +134,7 @@ def _plot_algorithm(axes: Axes, own: Cells, baseline: Cell, lines: LineStyles) -
 
 def _plot_misses(all_axes: Sequence[Axes], panels: Panels, lines: LineStyles) -> None:
     """Extend the shared axis downwards by labeled rows for the cells without a time."""
-    outcomes = {cell.outcome for cell in chain(*panels)} - {grid.REACHED}
+    outcomes = {cell.outcome for cell in chain(*panels)} - {REACHED}
     if not outcomes:
         return
     first = all_axes[0]
@@ -164,9 +171,7 @@ def describe(panels: Panels, cells: Cells) -> str:
     shown = [baselines[panel[0].settings] for panel in panels]
     names = [f"{cell.name} on {cell.size_label} ({cell.condition})" for cell in shown]
     text = f"Speedup in time to target over {join_names(list(dict.fromkeys(names)))}."
-    if has_repeats(panels):
-        text += " Bars are confidence intervals, or ranges below 6 runs."
-    return text
+    return text + describe_bars(panels)
 
 
 def records(cells: Cells) -> Iterator[Record]:

@@ -11,6 +11,7 @@ from matplotlib.ticker import NullLocator
 
 from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures.key import cells as grid
 from dsgd_bench.report.figures.key.cells import Cell, Cells
@@ -69,7 +70,7 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
     for axes, panel in zip(all_axes, panels, strict=True):
         remarks: dict[str, list[str]] = {}
         for cell in panel:
-            if cell.outcome != grid.REACHED and not cell.config.is_control:
+            if cell.outcome != REACHED and not cell.config.is_control:
                 remarks.setdefault(cell.outcome, []).append(cell.name)
             if largest_staleness([cell]) < 1:
                 continue
@@ -81,7 +82,10 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
                 **lines[cell.name],
             )
         axes.set_title(f"{panel[0].size_label}, {panel[0].condition}")
-        axes.set(xlabel="staleness", ylabel="gradients at least\nthis stale [%]")
+        axes.set(
+            xlabel="updates that a gradient missed",
+            ylabel="gradients that missed\nat least as many [%]",
+        )
         add_note(axes, remarks)
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from dsgd_bench.algorithms import OVERLAPPED_BASELINE
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.leader import paired_speedup
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer import verdict
@@ -150,7 +151,7 @@ def describe_overlap(summaries: Sequence[ConfigSummary]) -> str:
     order = [s for s in sort_by_time(candidates(summaries)) if median_seconds(s) < inf]
     for summary in order[1:]:
         if summary.group.first.trial.algorithm == OVERLAPPED_BASELINE:
-            speedup = verdict.paired_speedup(order[0], summary)
+            speedup = paired_speedup(order[0], summary)
             return (
                 "Its speedup vs. AllReduce-SGD with overlap is "
                 f"{format_number(speedup)} {TIMES}."

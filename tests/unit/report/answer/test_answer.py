@@ -6,9 +6,11 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.report.answer.answer import add_answer
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.answer_text import format_answer
-from dsgd_bench.report.answer.overview import Overview
+from dsgd_bench.report.answer.grid import list_columns
+from dsgd_bench.report.answer.verdict import Certainty, decide
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
 from tests.support.runs.report_verdicts import make_runs
 
@@ -17,8 +19,9 @@ def summarize(*groups):
     return compare_configs(group_runs([run for group in groups for run in group]))
 
 
-def answer(*groups):
-    return add_answer(Overview(), summarize(*groups), ())
+def answer(*groups, absent=()):
+    configs = summarize(*groups)
+    return build_overview(configs, list_columns(decide(configs, (), absent)), ())
 
 
 def note(overview, label):
@@ -40,7 +43,7 @@ def sweep():
         on_nodes(8, make_runs("allreduce", 3.5)),
         on_nodes(8, make_runs("dasgd", 4.2, epochs=1.2)),
         on_nodes(8, make_runs("allreduce", 35.0, factor=10.0, spans=waiting)),
-        on_nodes(8, make_runs("allreduce-bucketed", 10.0, factor=10.0)),
+        on_nodes(8, make_runs("allreduce-bucketed", 10.0, factor=10.0, spans=waiting)),
         on_nodes(8, make_runs("dasgd", 5.0, factor=10.0)),
     )
 
@@ -49,7 +52,7 @@ def test_the_first_sentence_compares_with_the_best_all_reduce(sweep):
     assert sweep.lead == (
         "On 8 nodes with one rank 10 times slower, DASGD is fastest, 2.00 times as"
         " fast as the best all-reduce; with one run each, this is not certain. With no"
-        " slowdown, all-reduce is fastest, 1.20 times as fast as DASGD."
+        " slowdown, the best all-reduce wins or ties."
     )
 
 
@@ -64,16 +67,17 @@ def test_one_table_has_all_sizes_and_conditions(sweep):
     assert table.cells == (
         ("all-reduce", "10.5*", "3.50*", "35.0"),
         ("bucketed all-reduce", "\N{EN DASH}", "\N{EN DASH}", "10.0"),
-        ("DASGD", "12.0", "4.20", "5.00*"),
+        ("DASGD", "12.0*", "4.20*", "5.00*"),
     )
 
 
-def test_the_notes_give_causes_scaling_and_the_time_without_the_straggler(sweep):
+def test_the_short_notes_give_one_cause_and_the_next_step(sweep):
+    labels = [note.label for note in sweep.notes[: sweep.brief_notes]]
+    assert labels == ["Key", "Why", "Set-up", "Next"]
     assert "all-reduce waited 75 % of the time for rank 0" in note(sweep, "Why")
-    assert "DASGD needed 1.20 times as many samples" in note(sweep, "")
-    assert "all-reduce is 3.00 times as fast as on 2" in note(sweep, "Scaling")
-    assert "predicted to take 4.00 s" in note(sweep, "Instead")  # 3.5 s * 8 / 7
-    assert "study.repeats=6" in note(sweep, "Repeats")
+    assert "untuned, after 1.00 to 1.20 passes over the data" in note(sweep, "Set-up")
+    assert "over 2 are: all-reduce 3.00" in note(sweep, "Scaling")
+    assert "--tune" in note(sweep, "Next")
 
 
 @pytest.mark.parametrize(
@@ -100,7 +104,7 @@ def test_rows_without_a_time_stay_and_say_why():
         "DASGD": "failed",
     }
     assert "the best all-reduce misses the target" in overview.lead
-    assert "measure.target.loss=0.6" in note(overview, "Missed")
+    assert "measure.target.loss=0.6" in note(overview, "Next")
 
 
 def test_no_winner_is_named_if_all_miss():
@@ -146,13 +150,118 @@ def test_a_flat_sweep_at_one_rate_names_the_reference_batch(time, settings, is_f
     assert ("optimizer.reference_batch = 64" in warning) == is_flat
 
 
-def test_the_sentences_concern_the_settings_that_have_just_run():
-    earlier = make_runs("sgp", 1.0, target=0.1) + make_runs(
-        "allreduce", "missed", target=0.1
+def test_the_interval_is_that_of_the_speedup():
+    times = [1.0 + run / 100 for run in range(12)]
+    slower = make_runs("allreduce-balanced", *(2 * time for time in times))
+    assert "(2.00 to 2.00)" in answer(make_runs("sgp", *times), slower).lead
+
+
+def test_the_speedup_uses_only_the_seeds_of_both():
+    runs = make_runs("sgp", 1.0, 2.0, 2.0), make_runs("allreduce-balanced", 4.0)
+    assert "4.00 times as fast as the best all-reduce; with one" in answer(*runs).lead
+
+
+def test_too_few_runs_give_the_range_of_their_speedups():
+    lead = answer(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", 2.0, 3.0)).lead
+    assert "faster in all 2 runs, by 2.00 to 3.00 times" in lead
+
+
+@pytest.mark.parametrize("count", range(1, 7))
+@pytest.mark.parametrize("baseline", ["allreduce", "allreduce-bucketed"])
+def test_the_advised_repeats_are_the_fewest_that_decide(baseline, count):
+    rivals = [baseline, "dasgd", "independent", "adpsgd", "dpsgd", "dsgt"][:count]
+
+    def repeat(runs):
+        slower = (make_runs(kind, *[5.0] * runs) for kind in rivals)
+        return make_runs("sgp", *[1.0] * runs), *slower
+
+    advised = int(note(answer(*repeat(1)), "Next").partition("study.repeats=")[2])
+    (fewer,), (enough,) = (
+        decide(summarize(*repeat(n))) for n in (advised - 1, advised)
     )
-    latest = make_runs("sgp", 2.0) + make_runs("allreduce", 1.0)
-    ids = [run.trial.id for run in latest]
-    overview = add_answer(Overview(), summarize(earlier, latest), (), ids)
-    assert "all-reduce is fastest" in overview.lead
-    assert "--results" in note(overview, "Earlier")
-    assert not note(overview, "Missed")
+    assert fewer.certainty is Certainty.INCONCLUSIVE
+    assert enough.certainty is Certainty.SIGNIFICANT
+
+
+def test_long_times_are_in_the_unit_of_the_heading():
+    overview = answer(make_runs("allreduce", 21600.0), make_runs("sgp", 10800.0))
+    (table,) = overview.answer_tables
+    assert table.columns[0].unit == "hours to target"
+    assert dict(table.cells) == {"all-reduce": "6.00", "SGP": "3.00*"}
+
+
+@pytest.mark.parametrize("kind", ["odsgd-colocated", "localsgd", "ssgd"])
+def test_another_algorithm_is_never_the_best_all_reduce(kind):
+    runs = make_runs("dasgd", 1.0), make_runs(kind, 2.0), make_runs("allreduce", 4.0)
+    assert "4.00 times as fast as the best all-reduce" in answer(*runs).lead
+
+
+@pytest.mark.parametrize("outcome", ["crashed", "diverged", "absent"])
+def test_no_lead_is_claimed_while_an_all_reduce_lacks_a_time(outcome):
+    rival, absent = make_runs("allreduce-balanced", outcome), []
+    if outcome == "absent":
+        absent.append(rival.pop().trial)
+    lead = answer(
+        make_runs("sgp", 1.0), make_runs("allreduce", 6.0), rival, absent=absent
+    ).lead
+    assert "fast" not in lead
+    assert "balanced all-reduce" in lead.partition("do not rely")[2]
+
+
+def test_an_absent_trial_puts_only_its_own_condition_in_doubt():
+    runs = [
+        make_runs(kind, 1.0, factor=f) for kind in ("sgp", "dasgd") for f in (1.0, 4.0)
+    ]
+    absent = [make_runs("allreduce", 1.0, factor=4.0)[0].trial]
+    verdicts = decide(summarize(*runs), (), absent)
+    assert [bool(verdict.doubts) for verdict in verdicts] == [False, True]
+
+
+def test_the_headline_prefers_a_result_without_doubts():
+    (run,) = make_runs("allreduce", 3.0)
+    times = replace(run.times, disturbance=Disturbance(0.9, 0.9, "other processes"))
+    calm = make_runs("sgp", 1.0), [replace(run, times=times)]
+    slowed = make_runs("sgp", 1.0, factor=4.0), make_runs("allreduce", 2.0, factor=4.0)
+    lead = answer(*calm, *slowed).lead
+    assert "4 times slower, SGP is fastest, 2.00 times" in lead
+    assert "Do not rely on 1 other column" in lead
+
+
+def test_a_diverged_baseline_gets_a_rate_before_a_target():
+    advice = note(
+        answer(make_runs("allreduce", "diverged"), make_runs("sgp", None)), "Next"
+    )
+    assert "--set=optimizer.lr=" in advice
+    assert "target" not in advice
+
+
+def test_an_empty_table_gets_no_repeats_and_no_target_that_needs_no_training():
+    (run,) = make_runs("allreduce", None)
+    stalled = replace(run, quality=replace(run.quality, loss=1.9))  # it began at 2
+    advice = note(answer([stalled], make_runs("sgp", None)), "Next")
+    assert "study.budget" in advice
+    assert "--set" not in advice
+
+
+@pytest.mark.parametrize(
+    ("ranks", "unit", "sizes"), [(4, "nodes", ["1", "2"]), (1, "ranks", ["1", "8"])]
+)
+def test_nodes_are_counted_only_if_all_have_equally_many_ranks(ranks, unit, sizes):
+    runs = on_nodes(ranks, make_runs("sgp", 2.0)) + on_nodes(8, make_runs("sgp", 1.0))
+    runs = [replace(x, trial=replace(x.trial, nodes=n)) for n, x in enumerate(runs, 1)]
+    (table,) = answer(runs).answer_tables
+    assert [column.name for column in table.columns] == [unit, *sizes]
+
+
+def test_times_to_different_targets_give_no_speedup_over_sizes():
+    easy = on_nodes(4, make_runs("sgp", 1.0, target=1.5))
+    assert not note(answer(on_nodes(2, make_runs("sgp", 5.0)), easy), "Scaling")
+
+
+def test_times_per_epoch_get_the_same_answer():
+    times = {"sgp": 1.0, "allreduce": 1.2}.items()
+    overview = answer(
+        *(make_runs(*x, factor=f, target=None) for x in times for f in (1.0, 4.0))
+    )
+    assert "SGP is fastest per epoch, 1.20 times as fast" in overview.lead
+    assert overview.answer_tables[0].columns[0].unit == "seconds per epoch"

@@ -10,7 +10,6 @@ from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.report import Report
 from dsgd_bench.report.export.summary_files import to_markdown
 from dsgd_bench.report.html import page
-from dsgd_bench.report.tables.numbers import TIMES
 from tests.support.runs.report_pages import make_study
 from tests.support.runs.report_verdicts import make_runs
 
@@ -40,7 +39,7 @@ def make_sweep(**times):
     for nodes in (1, 2, 4):
         for factor in (1.0, 4.0):
             slow = make_runs("adpsgd", None, factor=factor, spans=WAITS)
-            close = make_runs("adpsgd", 1.5, factor=factor, epochs=1.5)
+            close = make_runs("adpsgd", 1.6, factor=factor, epochs=1.6)
             reference = make_runs("allreduce", 2.0, factor=factor, spans=WAITS)
             winner = make_runs("dasgd", 1.0, factor=factor)
             runs += on_nodes(nodes, winner, 100.0 * nodes)
@@ -64,27 +63,13 @@ def texts_of(study):
     return [" ".join(re.sub(r"[|\\]", "", text).split()) for text in texts]
 
 
-def test_first_table_has_nodes_winner_margin_and_cause(sweep):
-    rows = sweep.overview.tables[0].table.cells
-    assert len(rows) == 6
-    assert rows[0] == (
-        *("1", "2", "no slowdown", "dasgd", "1.00", f"1.50 {TIMES}?", "adpsgd"),
-        f"needed 1.50 {TIMES} as many samples",
+def test_the_details_give_the_margin_and_the_causes_of_each_column(sweep):
+    columns = [note.text for note in sweep.overview.notes[-6:]]
+    assert "AD-PSGD needed 1.60 times as many samples" in columns[0]
+    assert columns[-1].startswith(
+        "On 4 nodes with one rank 4 times slower, DASGD is fastest, 2.00 times"
     )
-    assert rows[-1] == (
-        *("4", "8", "4x on rank 0", "dasgd", "1.00", f"2.00 {TIMES}?", "allreduce"),
-        "waited 50 % of the time for rank 0",
-    )
-
-
-def test_core_algorithm_that_missed_the_target_is_explained(sweep):
-    rows = sweep.overview.tables[1].table.cells
-    assert (
-        "adpsgd",
-        "2 and 4 nodes, no slowdown",
-        "missed target",
-        "waited 50 % of the time for other ranks",
-    ) in rows
+    assert "all-reduce and AD-PSGD waited 50 % of the time for rank 0" in columns[-1]
 
 
 def test_scaling_efficiency_is_relative_to_the_smallest_size(sweep):
@@ -95,21 +80,21 @@ def test_scaling_efficiency_is_relative_to_the_smallest_size(sweep):
 
 def test_every_format_has_the_answer_then_times_then_causes_then_each_caveat_once():
     study = make_sweep(disturbance=Disturbance(0.9, 0.9, "other processes"))
-    parts = ["do not rely on this", "Key", "Repeats", "Do not rely"]
+    parts = ["do not rely on this", "Key", "Next", "Do not rely on this"]
     brief, *full = texts_of(study)
     for text in (brief, *full):
         places = [text.index(part) for part in parts]
         assert places == sorted(places)
-        assert text.count("Do not rely") == text.count("untuned") == 1
+        assert text.count("Do not rely on this") == 1
         assert "Do not rely on this (all conditions): the machine was" in text
-    for detail in ("runner-up", "dasgd (!)", "Map of winners", "scaling efficiency"):
+    for detail in ("Columns", "Map of winners", "scaling efficiency"):
         assert detail not in brief
         assert all(detail in text for text in full)
 
 
 def test_missed_targets_are_named_by_algorithm_and_nodes(sweep):
     (text,) = [each.text for each in sweep.warnings if each.kind == "unreached"]
-    assert "compare: adpsgd (2 and 4 nodes)." in text
+    assert "compare: AD-PSGD (2 and 4 nodes)." in text
 
 
 @pytest.mark.parametrize("columns", [60, 80, 100, 220])
@@ -129,17 +114,16 @@ def test_short_report_fits_its_width(sweep, columns, name):
 
 
 @pytest.mark.parametrize(
-    ("times", "cells"),
+    ("times", "words"),
     [
-        ((1.0, 1.0), ("tie", "too close to tell apart")),
-        ((1.0, 1.02), (f"1.02 {TIMES}?", "no single cause")),
-        ((1.0, None), (f"> 50.0 {TIMES}?", "missed the target; needed more than 50.0")),
-        ((1.0, "diverged"), ("\N{EN DASH}", "missed the target; diverged")),
-        ((1.0, "crashed"), ("\N{EN DASH}", "no other result to compare")),
-        ((None, None), ("\N{EN DASH}", "no algorithm reaches the target")),
+        ((1.0, 1.0), "tie as the fastest"),
+        ((1.0, None), "misses the target"),
+        ((1.0, "diverged"), "all-reduce diverged at an untuned rate"),
+        ((1.0, "crashed"), "no other result to compare"),
+        ((None, None), "no algorithm reaches the target"),
     ],
 )
-def test_margin_and_cause_without_a_plain_ratio(times, cells):
+def test_results_without_a_plain_ratio(times, words):
     study = make_study(
         [
             run
@@ -148,9 +132,7 @@ def test_margin_and_cause_without_a_plain_ratio(times, cells):
             for run in make_runs(kind, time, factor=factor)
         ]
     )
-    *_, margin, _, cause = study.overview.tables[0].table.cells[0]
-    assert margin == cells[0]
-    assert cause.startswith(cells[1])
+    assert words in study.overview.lead
 
 
 @pytest.mark.parametrize(

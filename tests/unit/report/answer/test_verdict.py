@@ -50,7 +50,8 @@ def test_few_runs_are_inconclusive():
 
 def test_lower_median_is_not_called_faster_against_the_paired_runs():
     result = single_verdict(
-        make_runs("allreduce", 1.0, 2.1, 3.0), make_runs("adpsgd", 1.5, 2.0, 4.0)
+        make_runs("allreduce", 1.0, 2.1, 3.0, target=None),
+        make_runs("adpsgd", 1.5, 2.0, 4.0, target=None),
     )
     assert "no faster in paired runs than allreduce (inconclusive" in result.sentence
 
@@ -58,9 +59,9 @@ def test_lower_median_is_not_called_faster_against_the_paired_runs():
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
     close = [time * (1.1, 0.95)[i % 2] for i, time in enumerate(spread(1.0))]
     result = single_verdict(
-        make_runs("allreduce", *spread(2.0)),
-        make_runs("adpsgd", *spread(1.0)),
-        make_runs("dpsgd", *close),
+        make_runs("allreduce", *spread(2.0), target=None),
+        make_runs("adpsgd", *spread(1.0), target=None),
+        make_runs("dpsgd", *close, target=None),
     )
     assert result.certainty is Certainty.INCONCLUSIVE
     assert "inconclusive against dpsgd" in result.sentence
@@ -102,11 +103,11 @@ def test_no_winner(reference, other, words):
     ("reference", "other", "words"),
     [
         ([MISS], [1.0], "while allreduce misses it within the budget"),
-        (["diverged"], [1.0], "while allreduce diverges"),
+        (["diverged"], [1.0], "all-reduce diverged at an untuned rate"),
         ([0.1, MISS, MISS], [1.0] * 3, "while allreduce misses it in 2 of 3 runs"),
         ([5.0] * 3, [1.0, 2.0, MISS], "in 2.00 s (1 of its 3 runs missed)"),
-        (["crashed"], [1.0], "not ranked because of failed trials: allreduce"),
-        ([0.1, "crashed"], [1.0] * 2, "not ranked because of failed trials: allreduce"),
+        (["crashed"], [1.0], "trials of all-reduce failed"),
+        ([0.1, "crashed"], [1.0] * 2, "trials of all-reduce failed"),
     ],
 )
 def test_misses_and_failures_are_stated(reference, other, words):
@@ -158,7 +159,7 @@ def test_failed_verification_is_stated():
     result = single_verdict(
         make_runs("allreduce", *spread(2.0)), fast, invalid={fast[3].trial.id}
     )
-    assert "runs of adpsgd fail verification" in result.sentence
+    assert "runs of AD-PSGD fail verification" in result.sentence
     assert result.certainty is not Certainty.SIGNIFICANT
 
 
@@ -192,7 +193,18 @@ def test_control_warning_names_the_affected_conditions():
         make_runs("independent", 4.0, factor=10.0),
     )
     assert [each.condition for each in results] == ["no slowdown", "10x on rank 0"]
-    assert "communication (10x on rank 0):" in verdict.control_warning(results)
+    assert "communication (one rank 10 times slower):" in verdict.control_warning(
+        results
+    )
+
+
+@pytest.mark.parametrize(("small", "large"), [(1.0, MISS), (MISS, 1.0)])
+def test_control_warning_concerns_only_the_largest_size(small, large):
+    runs = make_runs("allreduce", 1.0) + make_runs("independent", large)
+    for run in make_runs("allreduce", 1.0) + make_runs("independent", small):
+        trial = replace(run.trial, ranks=2, factors=run.trial.factors | {"ranks": 2})
+        runs.append(replace(run, trial=trial))
+    assert bool(verdict.control_warning(decide(runs))) == (large is not MISS)
 
 
 def test_caveats_mention_simulation_and_missing_tuning():
@@ -213,29 +225,31 @@ def test_caveats_mention_simulation_and_missing_tuning():
     ("seconds", "tuned", "certainty"),
     [
         (0.95, True, Certainty.TIE),
-        (0.95, False, Certainty.SIGNIFICANT),
+        (0.7, False, Certainty.TIE),
+        (0.6, False, Certainty.SIGNIFICANT),
         (0.85, True, Certainty.SIGNIFICANT),
     ],
 )
-def test_tuned_algorithms_within_ten_percent_tie(seconds, tuned, certainty):
+def test_a_lead_that_a_search_could_reverse_is_a_tie(seconds, tuned, certainty):
     (result,) = tuned_runs.study_of(
         tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned),
         tuned_runs.runs("adpsgd", seconds, lr=0.4, tuned=tuned),
     ).verdicts
     assert (result.certainty, result.record()["tuned"]) == (certainty, tuned)
-    assert ("precision of the search" in result.text) == (certainty is Certainty.TIE)
+    reason = "precision of the search" if tuned else "tuning could reverse"
+    assert (reason in result.text) == (certainty is Certainty.TIE)
 
 
 @pytest.mark.parametrize(
     ("baseline", "steps", "winner", "settings", "expected"),
     [
-        ("allreduce", 499, "diloco", {}, "499 steps, fewer than 10 periods of diloco"),
+        ("allreduce", 499, "diloco", {}, "499 steps, fewer than 10 periods of DiLoCo"),
         ("allreduce", 500, "diloco", {}, ""),  # its default period is 50
-        ("allreduce", 99, "adpsgd", {}, "allreduce needs only 99 steps (see"),
+        ("allreduce", 99, "adpsgd", {}, "all-reduce needs only 99 steps (see"),
         ("allreduce", 100, "localsgd", {"every": 10}, ""),
-        ("allreduce", 109, "localsgd", {"every": 11}, "10 periods of localsgd"),
-        ("allreduce", 150, "dasgd", {"every": 16}, "10 periods of dasgd"),
-        ("dpsgd", 5000, "adpsgd", {}, "adpsgd needs only 20 steps"),  # no baseline
+        ("allreduce", 109, "localsgd", {"every": 11}, "10 periods of Local SGD"),
+        ("allreduce", 150, "dasgd", {"every": 16}, "10 periods of DASGD"),
+        ("dpsgd", 5000, "adpsgd", {}, "AD-PSGD needs only 20 steps"),  # no baseline
     ],
 )
 def test_short_runs_are_flagged(baseline, steps, winner, settings, expected):

@@ -37,7 +37,6 @@ def test_verdicts_precede_figure_warnings_and_tables():
         'alt="the loss"',
         "seconds to target",
         toy.warnings[0].text,
-        toy.verdicts[0].sentence,
         "<table>",
         "Expected behavior from the papers",
         'alt="shares"',
@@ -76,7 +75,7 @@ def test_control_warning_precedes_all_studies():
     )
     assert page_body(needless).count(warning) == 1
     notebook = html.unescape(page.render_summary([needless]))
-    assert_order(notebook, warning, needless.verdicts[0].sentence, "<table>")
+    assert_order(notebook, needless.overview.lead, warning, "<table>")
 
 
 @pytest.mark.parametrize("outcome", [HOLDS, FAILS])

@@ -295,7 +295,7 @@ def test_kernel_path_of_a_gpu_study_is_no_warning(tmp_path):
 def test_winner_over_a_straggler_needs_the_balanced_baseline(kinds, factor, warned):
     trials = [synthetic.make_trial(kind, factor=factor) for kind in kinds]
     study = make_study(summarize(synthetic.make_trace(trial)) for trial in trials)
-    context = warnings.WarningContext(study.configs, None)
+    context = warnings.WarningContext(study.configs, None, study.verdicts)
     text = "".join(warnings.check_balanced_baseline(context))
     assert ('Add "allreduce-balanced"' in text) == warned
 

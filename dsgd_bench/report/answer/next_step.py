@@ -1,0 +1,91 @@
+"""The next step that the answer proposes: a rate, a target, tuning or repeats."""
+
+import decimal
+from collections.abc import Sequence
+from math import inf
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.leader import count_required_runs
+from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
+
+TARGET_MARGIN = 1.05
+"""Ratio of a suggested target to the highest final loss, so that runs stay below it."""
+
+MAX_TARGET_SHARE = 0.8
+"""Largest suggested target, as a fraction of the untrained model's loss."""
+
+RATE_DIVISOR = 4
+"""Factor by which a suggested learning rate is below the one that diverged."""
+
+
+def advise(headline: Column, columns: Sequence[Column]) -> str:
+    """Return the one change that would improve the answer most, or ``""``."""
+    rows = [x for column in columns for x in column.verdict.rows if not x.is_control]
+    untuned = [row for row in rows if not row.group.tuning]
+    diverged = [row for row in untuned if describe_outcome(row) == DIVERGED]
+    missed = [row for row in rows if describe_outcome(row) == MISSED]
+
+    def spoils_ranking(lost: Sequence[ConfigSummary]) -> bool:
+        has_baseline = any(row.trial.is_all_reduce for row in lost)
+        return has_baseline or 2 * len(lost) >= len(rows) > 0
+
+    if spoils_ranking(diverged):
+        return _advise_on_rate(diverged)
+    if spoils_ranking(missed) and headline.trial.target:
+        return _advise_on_misses(missed)
+    if not (headline.verdict.behind or headline.verdict.tied):
+        return ""
+    repeats = _advise_on_repeats(headline, columns)
+    if headline.trial.target and untuned:
+        return f"{_advise_on_tuning()} {repeats}".rstrip()
+    return repeats
+
+
+def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:
+    rate = min(row.trial.factors.get("optimizer.lr") or inf for row in diverged)
+    advice = f"Training diverged in {pluralize(len(diverged), 'cell')}. Lower the rate"
+    if rate == inf:  # a workload's own optimizer has it
+        return f"{advice}."
+    return f"{advice}, as with --set=optimizer.lr={rate / RATE_DIVISOR:.2g}"
+
+
+def _advise_on_misses(missed: Sequence[ConfigSummary]) -> str:
+    """Return the remedies, with a loss that all runs reached by learning."""
+    advice = (
+        f"The budget ended before the target in {pluralize(len(missed), 'cell')}."
+        " Raise study.budget, or search the rates with --tune"
+    )
+    runs = [run for config in missed for run in config.group.rows]
+    losses = [run.quality.loss or inf for run in runs]
+    is_loss = all((run.trial.target or "").startswith("loss") for run in runs)
+    if not (is_loss and all(0 < loss < inf for loss in losses)):
+        return f"{advice}, or set an easier target."
+    rounding = decimal.Context(2, decimal.ROUND_CEILING)
+    target = float(rounding.create_decimal_from_float(TARGET_MARGIN * max(losses)))
+    initial = min((x.quality.curve[0][1] for x in runs if x.quality.curve), default=0.0)
+    present = max(run.trial.factors["measure.target.loss"] for run in runs)
+    if not present < target <= MAX_TARGET_SHARE * initial:
+        return f"{advice}."
+    return (
+        f"{advice}, or train all cells again with --set=measure.target.loss={target:g}"
+    )
+
+
+def _advise_on_tuning() -> str:
+    return "--tune gives each algorithm its own rate."
+
+
+def _advise_on_repeats(headline: Column, columns: Sequence[Column]) -> str:
+    """Return the number of runs at which the test can next decide an open lead."""
+    runs = min(len(row.group.rows) for row in headline.verdict.rows if row.can_win)
+    required = max(count_required_runs(column.verdict.configs) for column in columns)
+    if runs >= required:
+        lead = headline.verdict.lead
+        is_open = lead and not (lead.significant or headline.verdict.doubts)
+        later = [count for count in LOOK_SHARES if count > runs]
+        if not (is_open and later):
+            return ""
+        required = later[0]
+    return f"To test for significance, run again with --set=study.repeats={required}"

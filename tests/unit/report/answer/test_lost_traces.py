@@ -1,0 +1,72 @@
+"""A lost trace never strengthens the answer, which always agrees with summary.json."""
+
+import json
+import os
+import random
+import shutil
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.report import read_report
+from dsgd_bench.report.export.summary_files import to_json
+from dsgd_bench.report.tables.numbers import format_number
+
+# Balancing is a close rival of AD-PSGD, whose lead over plain all-reduce is large.
+KINDS = ("allreduce", "allreduce-balanced", "adpsgd")
+STUDY = {
+    "study": {"ranks": 3, "budget": {"steps": 14}, "repeats": 7},
+    "problem": {"kind": "quadratic", "dimension": 6},
+    "optimizer": {"lr": 0.1},
+    "compute": {"mode": "emulated", "seconds": 0.002},
+    "measure": {"target": {"loss": 1.7}},
+    "slowdown": {"kind": "constant", "ranks": [0], "factor": 10},
+    "algorithm": {"kind": list(KINDS)},
+}
+
+DAMAGES = {
+    "truncated": lambda trace: os.truncate(trace, 1000),
+    "deleted": os.unlink,
+    "folder deleted": lambda trace: shutil.rmtree(trace.parent),
+    "unfinished": lambda trace: (trace.parent / "READY").unlink(),
+}
+
+pytestmark = [pytest.mark.slow, pytest.mark.ci]
+
+
+@pytest.fixture(scope="module")
+def intact(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("intact")
+    return db.simulate(STUDY, results=folder, progress=False).report.studies[0]
+
+
+def read_answer(study):
+    """Return the opening and the stored verdict, after checking that they agree."""
+    lead = study.selected.overview.lead
+    (record,) = json.loads(to_json([study], ""))["studies"][0]["winners"]
+    assert ("statistically significant" in lead) == record["speedup_is_significant"]
+    assert ("tie as the fastest" in lead) == bool(record["tied"])
+    assert ("times as fast" in lead) == bool(record["speedup"])
+    assert not record["speedup"] or f"{format_number(record['speedup'])} times" in lead
+    assert all(doubt in lead for doubt in record["doubts"])
+    return lead, record
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_lost_trace_is_named_and_decides_nothing(intact, damage, kind, tmp_path):
+    _, before = read_answer(intact)
+    assert before["winner"]
+    assert not before["doubts"]
+
+    rng = random.Random(damage + kind)
+    (config,) = (config for config in intact.configs if config.algorithm == kind)
+    folder = shutil.copytree(intact.folder, tmp_path / "study")
+    for run in rng.sample(config.group.rows, rng.choice([1, 1, 7])):
+        DAMAGES[damage](folder / run.trial.id / "trace.h5")
+
+    lead, after = read_answer(read_report(folder).studies[0])
+    assert after["certainty"] != "significant"
+    assert not after["speedup_is_significant"]
+    assert after["rival"] in (None, before["rival"])
+    assert f"trials of {config.name}" in lead
