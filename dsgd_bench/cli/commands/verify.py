@@ -51,6 +51,14 @@ def execute(arguments: argparse.Namespace) -> int:
             f"not compared: {len(checked.skipped) - bundles.MAX_LISTED_DIFFERENCES} "
             "more parts"
         )
+    if changed := checked.changed_verdicts:
+        printing.print_lines(
+            f"changed: {change}" for change in changed[: bundles.MAX_LISTED_DIFFERENCES]
+        )
+        printing.print_line(
+            "another release wrote the bundle, so its verdicts and predictions need "
+            f"not match ({len(changed)} changed); the report above has this release's"
+        )
     printing.print_lines(
         f"differs: {difference}"
         for difference in checked.differences[: bundles.MAX_LISTED_DIFFERENCES]

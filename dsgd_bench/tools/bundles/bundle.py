@@ -22,10 +22,11 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import ERROR, JOB, READY, TRACE
 from dsgd_bench.report import former_names
+from dsgd_bench.report.export.summary_files import JSON_SCHEMA_VERSION
 from dsgd_bench.report.file_names import FIGURES, JSON, SERVERS, VALIDATION
 from dsgd_bench.report.report import Report, read_report, render_text_files
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.tools.bundles import bundle_revisions, bundle_unpacking
+from dsgd_bench.tools.bundles import bundle_revisions, bundle_unpacking, bundle_verdicts
 from dsgd_bench.tools.bundles.bundle_comparison import (
     RELATIVE_TOLERANCE,
     ReportComparison,
@@ -94,6 +95,8 @@ class BundleCheck:
         Number of values that were compared.
     skipped : tuple of str
         Parts of the stored report that were not compared.
+    changed_verdicts : tuple of str
+        Winners, comparisons and predictions that another release drew differently.
     """
 
     report: Report
@@ -101,6 +104,7 @@ class BundleCheck:
     differences: tuple[str, ...]
     values: int = 0
     skipped: tuple[str, ...] = ()
+    changed_verdicts: tuple[str, ...] = ()
 
 
 def write_bundle(folders: Sequence[Path], out: Path) -> Report:
@@ -173,7 +177,8 @@ def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
                 "dsgd-bench bundle"
             ) from None
     differences, skipped = tuple(comparison.differences), tuple(comparison.skipped)
-    return BundleCheck(report, count, differences, comparison.values, skipped)
+    changed = tuple(comparison.changed_verdicts)
+    return BundleCheck(report, count, differences, comparison.values, skipped, changed)
 
 
 @cache
@@ -225,13 +230,19 @@ def _compare(report: Report, root: Path) -> ReportComparison:
     has_manifest = (root / MANIFEST).exists()
     stored = trials.read_trials(root / RESULTS)
     schema = _json_entry(root / REPORT / JSON, "schema")
+    same_code = _manifest_entry(root, "code") == code_digest()
+    release = _manifest_entry(root, "version"), schema
+    is_other_release = not same_code and release != (__version__, JSON_SCHEMA_VERSION)
+    if is_other_release:
+        stored_studies = _json_entry(root / REPORT / JSON, "studies")
+        report = bundle_verdicts.restore_order(report, stored_studies)
     comparison = ReportComparison(
         report.studies,
-        same_code=_manifest_entry(root, "code") == code_digest(),
+        same_code=same_code,
         needs_plugins=not has_manifest and any(trial.sources for trial in stored),
         added_settings=bundle_revisions.added_settings(stored),
         has_earlier_rollback=bundle_revisions.has_earlier_rollback(stored, schema),
-        has_earlier_advice=bundle_revisions.has_earlier_advice(stored, schema),
+        is_other_release=is_other_release,
     )
     with np.errstate(all="ignore"):  # damaged traces can contain infinities
         texts = render_text_files(report, (), root)

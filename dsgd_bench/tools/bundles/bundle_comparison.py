@@ -2,7 +2,8 @@
 
 A report written by the same code must match in full. A report from another version may
 have different columns and wording, so only its numbers are compared, and the parts
-that could not be compared are listed.
+that could not be compared are listed. Verdicts that another release drew differently
+are listed too, and are no mismatch.
 """
 
 import csv
@@ -20,7 +21,7 @@ from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.spec.source import PINNED_NAME_PATTERN
-from dsgd_bench.tools.bundles import bundle_revisions, table_parser
+from dsgd_bench.tools.bundles import bundle_revisions, bundle_verdicts, table_parser
 from dsgd_bench.tools.bundles.table_parser import PageColumn, PageTable
 
 RELATIVE_TOLERANCE = 1e-6
@@ -72,12 +73,14 @@ class ReportComparison:
         Columns in which an earlier version may have left cells empty.
     has_earlier_rollback : bool
         Whether the bundle's numbers may come from an earlier model of roll-back.
-    has_earlier_advice : bool
-        Whether a benchmark's hours and ranking come from an earlier method.
+    is_other_release : bool
+        Whether the bundle's verdicts may come from other rules.
     values : int
         Number of values that were compared.
     differences, skipped : list of str
         Mismatches, and the parts that were not compared.
+    changed_verdicts : list of str
+        The verdicts of another release that differ, with the winners first.
     """
 
     studies: Sequence[StudyReport]
@@ -85,10 +88,11 @@ class ReportComparison:
     needs_plugins: bool = False
     added_settings: frozenset[str] = frozenset()
     has_earlier_rollback: bool = False
-    has_earlier_advice: bool = False
+    is_other_release: bool = False
     values: int = 0
     differences: list[str] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
+    changed_verdicts: list[str] = field(default_factory=list)
 
     def add(self, name: str, stored: str, recomputed: str) -> None:
         """Compare the stored text of a file with its recomputed text."""
@@ -123,21 +127,15 @@ class ReportComparison:
             if not same and self.has_earlier_rollback:
                 self._skip(bundle_revisions.SKIPPED_ROLLBACK)
                 return
-            if (
-                not same
-                and self.has_earlier_advice
-                and bundle_revisions.is_advice(location)
-            ):
-                self._skip(bundle_revisions.SKIPPED_ADVICE)
-                return
         if not same and self.needs_plugins and _PLUGIN_NAME.search(str(row)):
             self._skip("values that an earlier version computed by running a plug-in")
             return
         self.values += 1
         if not same:
-            self.add_difference(
-                f"{location}: stored {_truncate(stored)}, recomputed {_truncate(value)}"
-            )
+            self.add_difference(_describe_change(location, stored, value))
+
+    def _may_change(self, name: str) -> bool:
+        return self.is_other_release and bundle_verdicts.is_verdict(name)
 
     def _compare_csv(self, name: str, stored: str, recomputed: str) -> None:
         old_header, *old_rows = [*csv.reader(io.StringIO(stored))] or [[]]
@@ -177,9 +175,11 @@ class ReportComparison:
                     same = (
                         _same_numbers(old, new) if reworded else _same_value(old, new)
                     )
-                    self._record_value(
-                        f"{location}, {column}", old, new, same=same, row=row
-                    )
+                    cell = f"{location}, {column}"
+                    if not same and self._may_change(column):
+                        self.changed_verdicts.append(_describe_change(cell, old, new))
+                    else:
+                        self._record_value(cell, old, new, same=same, row=row)
 
     def _record_unknown(self, name: str, kind: str, entries: Sequence[str]) -> None:
         """Record stored columns or keys that this version does not compute."""
@@ -205,6 +205,18 @@ class ReportComparison:
         if not complete:
             raise ValueError("it lacks studies, points or time_per_epoch_s")
         self._compare_tree(f"{name}, points", old_points, points)
+        if self.is_other_release:
+            self._compare_winners(stored["studies"], recomputed["studies"])
+
+    def _compare_winners(self, stored_studies: Any, studies: Any) -> None:
+        changes = []
+        try:
+            for stored, study in zip(stored_studies, studies, strict=False):
+                for change in bundle_verdicts.list_changed_winners(stored, study):
+                    changes.append(_describe_change(*change))
+        except (LookupError, TypeError):
+            raise ValueError("its winners are incomplete") from None
+        self.changed_verdicts[:0] = changes
 
     def _compare_tree(
         self, location: str, old: Any, new: Any, point: object = None
@@ -216,10 +228,13 @@ class ReportComparison:
                     f"{location} has different keys: {_truncate(', '.join(keys))}"
                 )
             for key in old:
-                if key in new:
-                    self._compare_tree(
-                        f"{location}.{_truncate(key)}", old[key], new[key], point
-                    )
+                place = f"{location}.{_truncate(key)}"
+                if key in new and self._may_change(key):
+                    verdict = ReportComparison((), same_code=False)
+                    verdict._compare_tree(place, old[key], new[key])
+                    self.changed_verdicts += verdict.differences
+                elif key in new:
+                    self._compare_tree(place, old[key], new[key], point)
         elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
             for index, pair in enumerate(zip(old, new, strict=True)):
                 self._compare_tree(f"{location}[{index}]", pair[0], pair[1], point)
@@ -281,7 +296,15 @@ class ReportComparison:
             same = old == new or (_same_numbers(old, new) and old not in column.cells)
             row = [item.cells[number - 1] for item in table]
             cell = f"{location}, row {number}, {column.header}"
-            self._record_value(cell, old, new, same=same, row=row)
+            if not same and self._may_change(column.header):
+                self.changed_verdicts.append(_describe_change(cell, old, new))
+            else:
+                self._record_value(cell, old, new, same=same, row=row)
+
+
+def _describe_change(location: str, stored: object, value: object) -> str:
+    was, now = (_truncate(item) or "nothing" for item in (stored, value))
+    return f"{location}: stored {was}, recomputed {now}"
 
 
 def _similarity(stored: PageTable, table: PageTable) -> int:

@@ -21,16 +21,12 @@ SKIPPED_ROLLBACK = "values that depend on roll-back, in which spares can now fai
 
 SKIPPED_LOADS = "the loads of servers, in which earlier versions pooled conditions"
 
-SKIPPED_ADVICE = "the benchmark's predictions and ranking, whose method has changed"
-
-FIRST_SUMMARY_WITH_FAILING_SPARES, FIRST_SUMMARY_WITH_PRESENT_ADVICE = 3, 5
+FIRST_SUMMARY_WITH_FAILING_SPARES = 3
 
 _RULE = re.compile(r", rule \d+")
 _SINGLE_RUN = re.compile(r"\.each\[\d+\]")
-_SIGNIFICANCE = re.compile(r"\b(told|more_repeats)\b")
-_ADVICE = re.compile(r"hours|sample.factor|useful_samples|efficiency|standing")
 _WITH_MISSES = re.compile(
-    r"time_to_target|time to target|epochs_to_target|to target|against_reference|energy"
+    r"time_to_target|time to target|epochs_to_target|to target|energy"
 )
 
 
@@ -68,17 +64,6 @@ def has_earlier_rollback(trials: Iterable[Trial], summary_version: object) -> bo
     )
 
 
-def has_earlier_advice(trials: Iterable[Trial], summary_version: object) -> bool:
-    """Return whether a bundle's hours were predicted with earlier assumptions."""
-    is_earlier = summary_version in range(FIRST_SUMMARY_WITH_PRESENT_ADVICE)
-    return is_earlier and any(trial.marks_gradients for trial in trials)
-
-
-def is_advice(location: str) -> bool:
-    """Return whether a column or key holds a prediction, and not a measurement."""
-    return bool(_ADVICE.search(location))
-
-
 def keep_all_plugins(results: Path) -> None:
     """Mark every plug-in as current in unpacked results that predate the record.
 
@@ -95,14 +80,11 @@ def keep_all_plugins(results: Path) -> None:
 def has_new_method(location: str, studies: Sequence[StudyReport]) -> bool:
     """Return whether this version computes a statistic over legacy runs differently.
 
-    Significance tests now account for the resolution of the times, and a missed target
-    counts as an infinite time in medians and ratios.
+    A missed target now counts as an infinite time in medians.
     """
     legacy = [row for study in studies for row in study.rows if row.target.legacy]
     if not legacy or _SINGLE_RUN.search(location):
         return False
-    if _SIGNIFICANCE.search(location):
-        return True
     return bool(_WITH_MISSES.search(location)) and not all(
         row.reached for row in legacy
     )

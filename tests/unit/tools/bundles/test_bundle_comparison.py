@@ -41,7 +41,7 @@ def test_released_plugin_bundle_passes_without_running_the_plugin(tmp_path):
     path = RELEASED.with_name("fbbef06-plugin-bundle.tar.gz")
     checked = bundle.check_bundle(path)
     assert checked.differences == ()
-    assert any("plug-in" in part for part in checked.skipped)
+    assert any("model_slowdown" in change for change in checked.changed_verdicts)
     members = read_members(path)
     table = members["report/summary.csv"]
     members["report/summary.csv"] = table.replace(b",allreduce,", b",other,")

@@ -38,7 +38,7 @@ def test_only_an_added_setting_may_be_empty(column, stored, same_code, differenc
 @pytest.mark.parametrize("is_earlier", [False, True])
 def test_earlier_advice_excuses_predictions_but_no_measurement(is_earlier):
     header = "hours_to_target [h],standing,samples_per_second [1/s]\n"
-    comparison = ReportComparison((), same_code=False, has_earlier_advice=is_earlier)
+    comparison = ReportComparison((), same_code=False, is_other_release=is_earlier)
     comparison.add("summary.csv", header + "19,winner,150", header + "21,tied,160")
     assert len(comparison.differences) == (1 if is_earlier else 3)
     assert "samples_per_second" in comparison.differences[-1]
