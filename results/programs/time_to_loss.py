@@ -31,7 +31,6 @@ from loss_runs.arms import (
     DDP,
     FEWER_HOSTS,
     INFORMED_ADVICE,
-    UNCLIPPED_ADVICE,
     Arm,
     ClockRun,
     apply_plan,
@@ -47,7 +46,6 @@ WORK = ROOT / "build" / "time-to-loss"
 RUNS_FILE = DATA / "reference/time-to-loss.csv"
 PREDICTIONS_FILE = DATA / "reference/time-to-loss-predicted.csv"
 
-SEEDS = 0, 1, 2
 PILOT_SEED = 99
 
 MAX_LENGTHENING = 4.0
@@ -80,7 +78,10 @@ def tune_rival(workload: Workload, name: str) -> Arm:
 
 
 def collect_verdicts(workload: Workload, ddp: Arm) -> dict[str, dict[str, Any]]:
-    """Return the verdicts for a DDP run, without and with its critical batch."""
+    """Return the verdicts for a DDP run, without and with its critical batch.
+
+    Fine-tuning omits the second, and spends the time on more seeds.
+    """
     least_samples, critical_batch = tuning.fit_batch_law(workload)
     options = [
         f"--parameters={workload.parameters}",
@@ -93,6 +94,8 @@ def collect_verdicts(workload: Workload, ddp: Arm) -> dict[str, dict[str, Any]]:
     ]
     assumed, given = WORK / workload.cell / "assumed", WORK / workload.cell / "given"
     verdicts = {ADVICE: ask_benchmark(assumed, options)}
+    if workload.is_fine_tuning:
+        return verdicts
     if not given.exists():  # only the confirming trials differ
         shutil.copytree(assumed / "results", given / "results")
     options.append(f"--critical-batch={critical_batch}")
@@ -117,7 +120,8 @@ def follow_advice(
         seconds=round(3600 * hours[row], 2),
         speedup=round(hours["allreduce"] / hours[row], 3),
     )
-    return apply_plan(name, entries[row], ddp), prediction
+    arm = apply_plan(name, entries[row], ddp, is_fine_tuning=workload.is_fine_tuning)
+    return arm, prediction
 
 
 def choose_steps(workload: Workload, arm: Arm, earlier: list[ClockRun]) -> int:
@@ -133,7 +137,7 @@ def time_arms(workload: Workload, arms: list[Arm]) -> list[ClockRun]:
     """Run all arms in interleaved rounds, except for the runs that are stored."""
     file = WORK / workload.cell / "runs.csv"
     pilots = [(PILOT_SEED, arm) for arm in arms if arm.name == ADVICE]
-    for seed, arm in *pilots, *product(SEEDS, arms):
+    for seed, arm in *pilots, *product(workload.seeds, arms):
         earlier = [run for run in read_records(file, ClockRun) if run.arm == arm.name]
         if any(run.seed == seed for run in earlier):
             continue
@@ -157,8 +161,6 @@ def measure(workload: Workload) -> None:
         rivals = [FEWER_HOSTS, BALANCED] if workload.pace > 1 else [DDP]
         arms = [tune_rival(workload, name) for name in rivals]
         verdicts = collect_verdicts(workload, ddp)
-        if workload.pace == 1:
-            verdicts[UNCLIPPED_ADVICE] = verdicts[ADVICE]
         for name, verdict in verdicts.items():
             arm, prediction = follow_advice(workload, name, verdict, ddp)
             arms.append(arm)
@@ -166,7 +168,8 @@ def measure(workload: Workload) -> None:
         runs = time_arms(workload, arms)
     replace_cell(RUNS_FILE, runs)
     replace_cell(PREDICTIONS_FILE, predictions)
-    for source, suffix in ("given", ""), ("assumed", "-assumed"):
+    for name in verdicts:
+        source, suffix = ("assumed", "-assumed") if name == ADVICE else ("given", "")
         answer_file = RUNS_FILE.with_name(f"time-to-loss-{workload.cell}{suffix}.txt")
         shutil.copy(folder / source / ANSWER_NAME, answer_file)
 
@@ -224,6 +227,7 @@ def loss_runs_table() -> str:
         for arm, runs in group_runs(workload).items():
             cells = [
                 str(runs[0].batch),
+                f"{runs[0].max_grad_norm:g}",
                 ", ".join(str(run.steps) for run in runs),
                 ", ".join(f"{run.loss:.3f}" for run in runs),
                 ", ".join(f"{run.seconds:.1f}" for run in runs),
@@ -231,8 +235,8 @@ def loss_runs_table() -> str:
                 f"{predicted[arm].seconds:.1f}" if arm in predicted else "",
             ]
             rows.append([workload.cell, arm, *cells])
-    header = "workload", "script", "global batch", "steps", "final loss", "seconds"
-    return markdown((*header, "seconds to target", "predicted"), rows)
+    header = "workload", "script", "global batch", "clipped at", "steps", "final loss"
+    return markdown((*header, "seconds", "seconds to target", "predicted"), rows)
 
 
 def loss_tuning_table() -> str:

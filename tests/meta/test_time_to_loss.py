@@ -27,6 +27,9 @@ def test_the_script_gets_the_lines_and_the_factors_of_a_plan():
     compile(arms.add_argument(arm.code, "max_grad_norm=1"), "answer", "exec")
     assert arm.rate == pytest.approx(0.1 * entry["accumulation"])  # for SGD
     assert ddp.steps / entry["accumulation"] < arm.steps < ddp.steps
+    entry["plan"]["fine_tuning_clip_factor"] = 6.0
+    assert arms.apply_plan("", entry, ddp).clip_factor == 1
+    assert arms.apply_plan("", entry, ddp, is_fine_tuning=True).clip_factor == 6
 
 
 def test_a_rival_on_three_hosts_gets_the_nearest_batches_and_can_be_stored(tmp_path):

@@ -75,7 +75,7 @@ def describe_tuning(plan: Plan) -> str:
             clip = f"{plan.clip_factor:.3g}"
         sentences.append(
             f"To fine-tune, clip at {clip} times DDP's threshold (or its usual gradient"
-            " norm, if larger); to pretrain, keep the threshold."
+            " norm, if far larger); to pretrain, keep the threshold."
         )
     elif plan.rule.clipping_warning:
         sentences.append(plan.rule.clipping_warning)

@@ -14,7 +14,6 @@ DDP = "DDP, 16-bit hook"
 FEWER_HOSTS = "DDP, 16-bit hook, without the slow host"
 BALANCED = "balanced all-reduce, 16 bits"
 ADVICE, INFORMED_ADVICE = "advice", "advice, given the critical batch"
-UNCLIPPED_ADVICE = "advice, without clipping"
 
 
 class Arm(NamedTuple):
@@ -31,6 +30,7 @@ class Arm(NamedTuple):
     rate: float
     decay_factor: float = 1.0
     buckets: int = 0
+    clip_factor: float = 1.0
 
 
 class ClockRun(NamedTuple):
@@ -47,6 +47,7 @@ class ClockRun(NamedTuple):
     startup_seconds: float
     seconds: float
     loss: float
+    max_grad_norm: float
 
 
 def add_argument(call: str, argument: str) -> str:
@@ -88,7 +89,9 @@ def _format_rival(name: str, micro_batch: int, accumulation: int) -> list[str]:
     return training_call.format_training_call(form, accumulation * micro_batch, 1)
 
 
-def apply_plan(name: str, entry: dict[str, Any], ddp: Arm) -> Arm:
+def apply_plan(
+    name: str, entry: dict[str, Any], ddp: Arm, *, is_fine_tuning: bool = False
+) -> Arm:
     """Return the user's `ddp` run, changed by the plan of a ranked entry."""
     plan, batch = entry["plan"], entry["global_batch"]
     return Arm(
@@ -100,4 +103,5 @@ def apply_plan(name: str, entry: dict[str, Any], ddp: Arm) -> Arm:
         rate=round(plan["rate_factor"] * ddp.rate, 8),
         decay_factor=plan["decay_factor"],
         buckets=0 if "form" in plan["changes"] else ddp.buckets,
+        clip_factor=plan["fine_tuning_clip_factor"] if is_fine_tuning else 1.0,
     )

@@ -9,7 +9,7 @@ from advised_cluster import read_own_pace
 from pasted_lines import PastedLines
 
 from loss_runs import recipe
-from loss_runs.arms import UNCLIPPED_ADVICE, Arm, ClockRun, add_argument
+from loss_runs.arms import Arm, ClockRun, add_argument
 from loss_runs.workloads import Workload
 
 BACKWARD_SHARE = 2 / 3
@@ -43,9 +43,8 @@ class Script:
         self.optimizer, self.scheduler = recipe.create_optimizer(
             self.model, arm.steps, arm.rate, arm.decay_factor
         )
-        code = arm.code
-        if arm.name != UNCLIPPED_ADVICE:
-            code = add_argument(code, f"max_grad_norm={recipe.MAX_GRAD_NORM}")
+        self.max_grad_norm = round(arm.clip_factor * recipe.MAX_GRAD_NORM, 2)
+        code = add_argument(arm.code, f"max_grad_norm={self.max_grad_norm}")
         self.lines = PastedLines(code)
         self.dataset = recipe.draw_samples(self.model, seed, arm.steps * arm.batch)
         self.step_times: list[float] = []  # the start, and the end of each step
@@ -69,7 +68,7 @@ class Script:
             if not lines.ends_step(number):
                 continue
             if lines.keeps_ddp:
-                torch.nn.utils.clip_grad_norm_(model.parameters(), recipe.MAX_GRAD_NORM)
+                torch.nn.utils.clip_grad_norm_(model.parameters(), self.max_grad_norm)
             optimizer.step()
             lines.step_scheduler(self.scheduler, loader)
             optimizer.zero_grad()
@@ -100,6 +99,7 @@ class Script:
             startup_seconds=round(start - entry, 2),
             seconds=round(end - start, 2),
             loss=gather(loss)[0],
+            max_grad_norm=self.max_grad_norm,
         )
 
 

@@ -8,7 +8,7 @@ class Workload(NamedTuple):
 
     `first_steps` has each global batch that is tuned for DDP, with the length at which
     its search starts. The search for the learning rate starts at `first_rate`. A
-    gradient takes `pace` times as long on the last host.
+    gradient takes `pace` times as long on the last host. The `seeds` are timed.
     """
 
     name: str
@@ -20,6 +20,8 @@ class Workload(NamedTuple):
     first_rate: float
     first_steps: dict[int, int]
     pace: float = 1.0
+    seeds: tuple[int, ...] = (0, 1, 2)
+    is_fine_tuning: bool = False
 
     @property
     def cell(self) -> str:
@@ -47,6 +49,8 @@ WORKLOADS = [
         bandwidth="11mbit",
         first_rate=0.01,
         first_steps={24: 125, 40: 80, 64: 56, 128: 36},
+        seeds=(20, 21, 22, 23, 24, 25),
+        is_fine_tuning=True,
     ),
 ]
 
