@@ -49,7 +49,11 @@ from dsgd_bench.problems.pytorch.classification import (
     checked_shape,
 )
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
-from dsgd_bench.problems.pytorch.loader import build_module, seed_python_and_numpy
+from dsgd_bench.problems.pytorch.loader import (
+    build_module,
+    claim_parameters,
+    seed_python_and_numpy,
+)
 from dsgd_bench.problems.pytorch.marked_parameters import tolerates_markers
 from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
@@ -158,6 +162,8 @@ class TorchProblem(ProblemExtras):
         self.preprocessing = {} if data is None else data.preprocessing
         self.optimum: float | None = None
         self._module = task.module
+        if usage.trains:  # a benchmark's times do not depend on the weights
+            claim_parameters(task.module, self._subject)
         self.caveats: list[str] = []
         self._place_module()
         trained = [p for p in self._module.parameters() if p.requires_grad]

@@ -144,10 +144,9 @@ def check_module(module: Any, name: str, setting: str = "module") -> None:
                 f"{subject} has parameters of more than one "
                 f"{attribute}: {', '.join(distinct)}; use the same {attribute} for all"
             )
-    _claim_parameters(module, subject)
 
 
-def _claim_parameters(module: torch.nn.Module, subject: str) -> None:
+def claim_parameters(module: torch.nn.Module, subject: str) -> None:
     """Reject weights that an earlier trial has trained; frozen ones may be shared."""
     for key, parameter in module.named_parameters():
         if id(parameter) in _trained_parameters:

@@ -1,6 +1,7 @@
 """Construction and validation of the `Workload` in the ``workload`` setting."""
 
 import inspect
+import weakref
 from collections.abc import Mapping
 from dataclasses import fields, replace
 from typing import Any, cast
@@ -18,6 +19,9 @@ from dsgd_bench.spec.schema import did_you_mean
 FIELDS = tuple(field.name for field in fields(Workload))
 
 MAX_METRIC_NAME_CHARS = 40
+
+_models_in_use: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
+"""Models of earlier trials in this process, which no longer have their first values."""
 
 
 def build_workload(
@@ -74,6 +78,12 @@ def _check_model(model: Any, name: str, code: UserCode) -> None:
         raise code.error(
             f"returns {_describe(model)} as model", "give a torch.nn.Module instance"
         )
+    if model in _models_in_use:
+        raise code.error(
+            "returns the same model object as for an earlier trial",
+            "create the model inside the function, and do not cache it",
+        )
+    _models_in_use.add(model)
     check_module(model, name, "workload")
 
 

@@ -91,6 +91,13 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     setup.announce(f"{subject} chose these lines. Write your own to replace them:")
     for line in _describe_choices(chosen, references[0]):
         setup.announce(line)
+    budget, ranks = references[0].budget, references[0].ranks
+    is_per_rank = budget.steps or budget.samples_per_rank
+    if is_per_rank and any(trial.mpi_ranks < ranks for trial in study.trials):
+        setup.announce(
+            f"warning: study.budget is per rank, so fewer than {ranks} ranks may miss "
+            "the target: give it in samples or epochs"
+        )
     return chosen
 
 

@@ -23,7 +23,7 @@ from dsgd_bench.study.pilot import rules
 from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.trace import merging
 
-SHORT_INTERVALS, FULL_INTERVALS = 2, 25
+SHORT_INTERVALS, FULL_INTERVALS = 3, 25
 """Intervals of the loss curve of a short run, and of a full one."""
 
 NOMINAL_SECONDS = 0.001

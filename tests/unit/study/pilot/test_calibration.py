@@ -14,6 +14,7 @@ from dsgd_bench.cli.dispatch import main
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.study.pilot import rules
@@ -165,6 +166,26 @@ def test_one_rank_takes_the_steps_of_all_reduce():
     trial = structs.replace(trial, network=network, compute=compute)
     losses = merging.assemble(simulation.simulate_curve(trial))["loss_of_mean"]
     assert curve.final == pytest.approx(losses[-1], rel=1e-5)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_run_on_mpi_equals_the_simulated_one():
+    (trial,) = list_references(read_study("mine.toml"))
+    measured, simulated = (
+        PilotRuns(trial, Path("runs"), machine).train(0.05, rules.SHORT_FRACTION, 0)
+        for machine in (Machine(), None)
+    )
+    assert measured.initial == pytest.approx(simulated.initial, rel=1e-5)
+    assert measured.final == pytest.approx(simulated.final, rel=1e-5)
+
+
+@pytest.mark.usefixtures("pilots")
+@pytest.mark.parametrize("unit", ["steps", "samples"])
+def test_a_budget_that_shrinks_with_the_ranks_gets_a_warning(unit):
+    lines = []
+    calibrated(f"study.budget.{unit}=99", "study.ranks=2", announce=lines.append)
+    assert ("is per rank" in lines[-1]) == (unit == "steps")
 
 
 def test_a_preview_runs_no_pilot(pilots, capsys):
