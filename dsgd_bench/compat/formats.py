@@ -43,7 +43,7 @@ class StoredFormat(NamedTuple):
         return stored
 
 
-TUNED_STUDY = StoredFormat("tuned study", 2)
+TUNED_STUDY = StoredFormat("tuned study", 3)
 SEARCH_LOG = StoredFormat("search log", 2)
 SAVED_MODEL = StoredFormat("saved model", 1)
 BUNDLE = StoredFormat("bundle", 2)

@@ -4,6 +4,7 @@ They apply only if the study leaves all three open, because they were chosen tog
 """
 
 import math
+import statistics
 from collections.abc import Sequence
 
 from msgspec import structs
@@ -153,12 +154,24 @@ def _with_search(trial: Trial) -> Trial:
         at_edge=(LR,) if search.at_edge else (),
         compared=False,
         crossing="sustained",
-        spread=search.spread or None,
+        spread=_estimate_spread(search),
         transfer_ratio=search.transfer_ratio or None,
     )
     if trial.slowdown != SlowdownSpec(links=trial.slowdown.links):
         record = record.for_other_slowdown()
     return _with_values(trial, chosen, record)
+
+
+def _estimate_spread(search: Search) -> float | None:
+    """Pool a search's variance with that of its size, because it has few seeds."""
+    if not search.spread:
+        return None
+    pooled = statistics.fmean(
+        other.spread**2
+        for other in search_table.read_searches()
+        if other.ranks == search.ranks and other.spread
+    )
+    return round(math.sqrt((search.spread**2 + pooled) / 2), 3)
 
 
 def _with_values(trial: Trial, values: Table, record: SearchRecord | None) -> Trial:

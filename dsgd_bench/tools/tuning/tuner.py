@@ -8,8 +8,9 @@ from pathlib import Path
 
 from msgspec import structs
 
+from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import tuned
+from dsgd_bench.config import search_fit, tuned
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.tuned import with_settings
 from dsgd_bench.config.validation.checks import check_trial
@@ -165,6 +166,7 @@ class Tuner:
             runs.check_any_ran()
             tuned_seconds = runs.median_seconds(best.settings)
             default_seconds = runs.median_seconds(task.starts[0])
+            transfer_ratio = _find_transfer_ratio(stand_in)
         except (TraceError, StoppedError):
             raise
         except Exception as error:  # noqa: BLE001 (other searches do not depend on it)
@@ -188,6 +190,7 @@ class Tuner:
             compared=bool(self.study_seeds),
             inputs=tuned.input_hashes(trial),
             crossing=self.crossing,
+            transfer_ratio=transfer_ratio,
         )
         gap = best.miss.gap if best.miss else None
         seconds = None if best.miss else statistics.mean(best.times)
@@ -325,6 +328,16 @@ def _curve(tried: Sequence[Candidate], best: Candidate) -> Iterator[LrPoint]:
             ratio = sum(times) / sum(best.times[: len(times)])
             seconds = _rounded(ratio * statistics.mean(best.times))
             yield LrPoint(lr, "stopped" if miss else "reached", seconds)
+
+
+def _find_transfer_ratio(trial: Trial) -> float | None:
+    """Return a simulated search's ratio, if the best settings depend on it."""
+    if trial.network is None or ALGORITHMS[trial.algorithm.kind].synchronous:
+        return None
+    problem = problems.make_for(trial)
+    return search_fit.find_transfer_ratio(
+        trial, problem.dimension * problem.dtype.itemsize
+    )
 
 
 def _given(settings: Settings) -> Settings:

@@ -106,7 +106,11 @@ OTHER_FORMATS = {
         2: ("loop-states-2", "rank-0.pt"),
         3: ("loop-states-3", "rank-0.pt"),
     },
-    "tuned study": {1: ("a1bab741", "tuned.toml"), 2: ("search-2", "tuned.toml")},
+    "tuned study": {
+        1: ("a1bab741", "tuned.toml"),
+        2: ("search-2", "tuned.toml"),
+        3: ("tuned-3", "tuned.toml"),
+    },
 }
 """Format -> version -> the commit that wrote a fixture, and the fixture's path."""
 

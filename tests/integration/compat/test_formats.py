@@ -292,3 +292,8 @@ def test_the_choices_of_a_stored_pilot_are_found_and_kept(tmp_path, monkeypatch)
         stored["lr"],
         stored["samples"],
     )
+
+
+def test_a_tuned_study_keeps_its_transfer_ratio(tmp_path):
+    (trial,) = db.read_study(unpack("tuned-3", tmp_path) / "tuned.toml").trials
+    assert trial.tuning.transfer_ratio == pytest.approx(32 * 10**6 / 10e9 / 0.01)

@@ -1,0 +1,133 @@
+"""``[forms]`` and ``[large_messages]``: the trials that they derive."""
+
+import tomllib
+
+import pytest
+
+from dsgd_bench.config import one_host, open_settings, read_study
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.networks import with_simulated_network
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.tuning import TuneSpec
+from dsgd_bench.tools.tuning import study_file
+from dsgd_bench.tools.tuning.tasks import search_tasks
+from dsgd_bench.tools.tuning.tuner import SearchOutcome
+
+STUDY = {
+    "study": {"ranks": [2, 4], "budget": {"epochs": 1}},
+    "problem": {"kind": "mlp"},
+    "compute": {"mode": "emulated", "seconds": 0.01},
+    "algorithm": [{"kind": ["allreduce", "sgp"]}],
+    "forms": {},
+    "large_messages": {},
+}
+
+
+def list_large(study):
+    return [trial for trial in study.trials if trial.compute.parameters]
+
+
+def list_forms(trials):
+    return sorted((t.algorithm.kind, t.compute.accumulation) for t in trials)
+
+
+@pytest.mark.parametrize(
+    ("changes", "sizes"), [({}, [4]), ({"compute.parameters": 10**6}, [2, 4])]
+)
+def test_large_messages_overlap_halve_and_accumulate(changes, sizes):
+    trials = list_large(read_study(STUDY, changes))
+    forms = [(kind, k) for kind in ("allreduce-bucketed", "osgp") for k in (1, 2, 4)]
+    assert list_forms(trials) == sorted(forms * len(sizes))
+    assert {t.ranks for t in trials} == set(sizes)
+    assert {t.algorithm.settings["communication_dtype"] for t in trials} == {"bfloat16"}
+
+
+@pytest.mark.parametrize("key", ["compute", "algorithm.compute"])
+def test_written_values_stand(key):
+    changes = {
+        f"{key}.accumulation": [3, 5],
+        "algorithm.communication_dtype": "float32",
+        "compute.seconds": 0.5,
+    }
+    trials = list_large(with_simulated_network(read_study(STUDY, changes)))
+    assert sorted(t.compute.accumulation for t in trials) == [3, 3, 5, 5]
+    assert {(t.compute.seconds, t.budget.epochs) for t in trials} == {(0.5, 1)}
+    assert not any("communication_dtype" in t.algorithm.settings for t in trials)
+
+
+def test_only_all_reduce_accumulates_against_random_delays():
+    changes = {"slowdown": {"kind": "heavy-tailed", "factor": 2}, "study.ranks": 3}
+    trials = read_study(STUDY, changes | {"forms.grow_budget": True}).trials
+    assert list_forms(trials) == [*(("allreduce", k) for k in (1, 2, 4)), ("sgp", 1)]
+    assert sorted(t.budget.epochs for t in trials) == [1, 1, 1.4, 2]
+
+
+def test_a_straggler_is_dropped_only_if_a_worker_remains():
+    tables = STUDY | {
+        "algorithm": {"kind": "allreduce-balanced"},
+        "slowdown": {"kind": "constant", "ranks": [0, 1], "factor": 2},
+    }
+    trials = read_study(tables).trials
+    assert [t.ranks for t in trials if t.algorithm.settings["drop_stragglers"]] == [4]
+    with pytest.raises(ConfigError, match="leaves no worker"):
+        read_study(tables, {"algorithm.drop_stragglers": True})
+
+
+def test_an_algorithm_that_compresses_has_no_large_messages():
+    study = read_study(STUDY | {"algorithm": {"kind": "powersgd"}})
+    assert [trial.compute.parameters for trial in study.trials] == [0, 0]
+
+
+@pytest.mark.parametrize(("bandwidth", "count"), [(200e9, 1), (0.5e9, 4)])
+def test_known_links_need_one_accumulation(bandwidth, count):
+    network = {"preset": "ethernet-10", "inter_node": {"bandwidth": bandwidth}}
+    trials = list_large(read_study(STUDY | {"network": network}))
+    assert list_forms(trials) == [("allreduce-bucketed", count), ("osgp", count)]
+
+
+@pytest.mark.parametrize(
+    ("machine", "allocation", "bandwidth"),
+    [
+        (Machine(), (), 2.5e9),
+        (Machine(ranks_per_node=4), (), 2.5e9),
+        (Machine(), (2, 2), 0),
+        (Machine(ranks_per_node=2), (), 0),
+        (Machine(launcher=("srun", "-n", "{ranks}")), (), 0),
+        (Machine(launcher=("mpirun", "--hostfile=x", "-n", "{ranks}")), (), 0),
+        (Machine(env={"HYDRA_HOST_FILE": "hosts"}), (), 0),
+    ],
+)
+def test_only_one_host_is_throttled(machine, allocation, bandwidth):
+    study = one_host.with_throttle(read_study(STUDY, allocation=allocation), machine)
+    for each in study, read_study(study):
+        rates = [trial.slowdown.links.bandwidth for trial in list_large(each)]
+        assert rates == [bandwidth] * (2 if bandwidth else 6)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "forms=3",
+        "forms.accumulation=[]",
+        "forms.accumulation=0",
+        "large_messages.seconds=0",
+        "large_messages.parameter=1",
+    ],
+)
+def test_invalid_options_are_rejected(change):
+    with pytest.raises(ConfigError, match=change.partition("=")[0]):
+        read_study(STUDY, [change])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machine", [Machine(), Machine(ranks_per_node=1)])
+def test_a_tuned_sweep_has_the_searched_trials_and_no_others(machine):
+    study = one_host.with_throttle(read_study("sweep", ["study.ranks=4,16"]), machine)
+    study = open_settings.close(study)
+    tasks = search_tasks(study, TuneSpec())
+    outcomes = [SearchOutcome(task, task.trial) for task in tasks]
+    text = study_file.text("sweep", study_file.tuned_tables(study, outcomes, 1))
+    tuned = one_host.with_throttle(read_study(tomllib.loads(text)), machine)
+    assert set(map(trial_id, tuned.trials)) == {trial_id(task.trial) for task in tasks}
+    assert len(tuned.trials) == len(study.trials)
