@@ -76,6 +76,8 @@ class Outcome(NamedTuple):
 def list_tasks(ranks: int, messages: str) -> Iterator[Task]:
     """Yield the searches for one size and one of the `TRANSFER_RATIOS`."""
     is_plain = messages == "small"
+    if ranks == 1 and not is_plain:  # one rank has no forms
+        return
     forms = product([1], PLAIN) if is_plain else product([1, 2, 4], OVERLAPPED)
     for accumulation, kind in forms:
         ratio = TRANSFER_RATIOS[messages] if kind in TIMING_DEPENDENT else 0.0

@@ -26,7 +26,7 @@ def test_the_healthy_workers_take_every_sample_once(workers, slow, accumulation)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
-def test_a_step_takes_as_long_as_on_the_healthy_workers():
+def test_a_step_takes_as_long_as_on_the_healthy_workers(tmp_path):
     study = {
         "study": {"ranks": 4, "budget": {"steps": 31}},
         "problem": {"kind": "mlp", "batch": 4},
@@ -38,6 +38,6 @@ def test_a_step_takes_as_long_as_on_the_healthy_workers():
             "buckets": [0, 8],
         },
     }
-    results = simulate(study, jobs=1, progress=False)
+    results = simulate(study, results=tmp_path, jobs=1, progress=False)
     assert list(results.trials["time_per_step"]) == pytest.approx([0.4] * 2, rel=0.07)
-    assert results.report.valid
+    assert "2 finished trials, all pass" in results.report.summary()
