@@ -136,7 +136,9 @@ def _predict_cost(trial: Trial, *, is_searched: bool) -> tuple[float, int]:
         step = max(count, transfer)
     else:
         step = count + transfer
-    samples = search.epochs if search else count**SAMPLES_EXPONENT
+    samples = count**SAMPLES_EXPONENT
+    if search:  # the budget has grown if a smaller batch was searched
+        samples = search.epochs * (trial.budget.epochs or 0) / search.budget
     if search and not search_fit.is_near_search(trial):
         samples = math.inf if facts.loses_messages else samples
     return samples * step / count, -count

@@ -1,4 +1,4 @@
-"""Whether a search holds on a trial's network.
+"""Whether a search holds on a trial's network and size.
 
 A synchronous algorithm computes the same models on any network. An asynchronous one's
 staleness, and thus its best rate, depends on the *transfer ratio*: the time in which a
@@ -14,6 +14,9 @@ from dsgd_bench.spec.trial import Trial
 
 MAX_DELAY_FACTOR = 2.0
 """A search holds while the delay of an update is within this factor of the search's."""
+
+MAX_BATCH_FACTOR = 2.0
+"""A search holds up to this multiple of its global batch."""
 
 
 def find_transfer_ratio(trial: Trial, model_bytes: float = 0) -> float | None:
@@ -56,11 +59,14 @@ def compare_delays(trial: Trial, ratio: float, other_ratio: float) -> float:
 def is_near_search(
     trial: Trial, model_bytes: float = 0, all_reduce_seconds: float | None = None
 ) -> bool:
-    """Return False if a trial's ratio is known to be far from that of its search.
+    """Return False if a trial's batch or ratio is known to be far from its search's.
 
     The measured all-reduce counts only for an emulated model: that of a small one shows
     how the ranks were scheduled, and not the links.
     """
+    searched_batch = trial.tuning.global_batch if trial.tuning else 0
+    if 0 < MAX_BATCH_FACTOR * searched_batch < trial.ranks * trial.step_batch:
+        return False
     if trial.tuning is None or trial.tuning.transfer_ratio is None:
         return True
     facts = _find_built_in(trial)

@@ -95,17 +95,24 @@ def find_search(trial: Trial) -> Search | None:
     if known_ratio is None and trial.compute.parameters:
         ratio = ASSUMED_RATIOS.get(accumulation, SLOWEST_RATIO)
 
-    def distance(search: Search) -> tuple[float, float]:
-        size_distance = abs(math.log(search.ranks / trial.ranks))
+    def distance(search: Search) -> tuple[float, bool, float]:
+        size_distance = abs(math.log(_compare_batches(trial, search)))
         delays = search_fit.compare_delays(trial, ratio, search.transfer_ratio)
-        return size_distance, delays
+        return size_distance, search.accumulation != accumulation, delays
 
+    # All-reduce's models depend only on the global batch.
     searches = [
         search
         for search in search_table.read_searches()
-        if (search.kind, search.accumulation) == (kind, accumulation)
+        if search.kind == kind
+        and (search.accumulation == accumulation or kind == "allreduce")
     ]
     return min(searches, key=distance, default=None)
+
+
+def _compare_batches(trial: Trial, search: Search) -> float:
+    """Return a trial's global batch over that of a search."""
+    return trial.ranks * trial.compute.accumulation / search.ranks / search.accumulation
 
 
 def _has_rate(optimizer: Table) -> bool:
@@ -131,7 +138,7 @@ def _with_search(trial: Trial) -> Trial:
     search = find_search(trial) if _is_as_searched(trial) else None
     if search is None:
         return trial
-    optimizer, growth = trial.optimizer, trial.ranks / search.ranks
+    optimizer, growth = trial.optimizer, _compare_batches(trial, search)
     scaling = optimizer.scaled_lr(trial.step_batch * trial.ranks) / optimizer.lr
     # Fewer ranks than were searched keep the rate per sample, and more ranks the steps.
     chosen: Table = {
@@ -156,6 +163,7 @@ def _with_search(trial: Trial) -> Trial:
         crossing="sustained",
         spread=_estimate_spread(search),
         transfer_ratio=search.transfer_ratio or None,
+        global_batch=search.ranks * search.accumulation * trial.problem.batch,
     )
     if trial.slowdown != SlowdownSpec(links=trial.slowdown.links):
         record = record.for_other_slowdown()

@@ -160,6 +160,8 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     transfer_ratio : float or None
         The search's ratio of transfer to gradient time (`config.search_fit`); None if
         it is unknown, or cannot change the best settings.
+    global_batch : int
+        The search's samples per step of all workers; 0 if they are the trial's.
     """
 
     fingerprint: str
@@ -181,6 +183,7 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     crossing: Crossing | None = None
     spread: PositiveFloat | None = None
     transfer_ratio: NonNegativeFloat | None = None
+    global_batch: NonNegativeInt = 0
 
     def for_other_slowdown(self) -> "SearchRecord":
         """Return the choice without the runs and times, which held undisturbed."""

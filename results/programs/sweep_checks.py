@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from dsgd_bench.analysis.ties import SPREAD_FACTOR
 from msgspec.structs import replace
 from stacked_runs import Run, train
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.ties import SPREAD_FACTOR
 from dsgd_bench.arrays import Array
 from dsgd_bench.config import naming, networks, read_study, search_table
 from dsgd_bench.config.identity import trial_id

@@ -27,7 +27,8 @@ def check_partly_tuned(configs: Sequence[ConfigSummary]) -> Iterator[str]:
         yield (
             "Untuned algorithms are ranked against tuned ones, and may look slower than"
             f" they are: {_list(untuned)}. Their search failed, they were added or"
-            " edited after it, or their update rule has changed since. Run dsgd-bench"
+            " edited after it, it ran on a very different network or size, or their"
+            " update rule has changed since. Run dsgd-bench"
             " tune on the whole study."
         )
 
