@@ -26,6 +26,7 @@ nav:
       - Finding a slow node: docs/how-to/slow-node.md
       - Your model and algorithm: docs/how-to/own-model.md
       - Stragglers and slow links: docs/how-to/slowdowns.md
+      - Messages of a large model: docs/how-to/large-messages.md
       - Failures in a study: docs/how-to/failures.md
       - Hyperparameter tuning: docs/how-to/tuning.md
       - The papers at full size: docs/how-to/recipes.md

@@ -496,6 +496,9 @@ PRESET_SOURCES = {
 DEFAULT_PRESET = "ethernet-10"
 """Preset used to simulate a study that specifies no network."""
 
+LINK_KEYS = ("preset", "name", "inter_node", "intra_node", "allreduce")
+"""The keys by which a ``[network]`` table describes its links."""
+
 
 def get_preset(name: str) -> NetworkSpec:
     """Return the network preset with the given name.

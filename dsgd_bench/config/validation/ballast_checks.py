@@ -53,8 +53,8 @@ def plugin_warnings(trials: Iterable[Trial]) -> list[str]:
     """Return a warning for each algorithm plug-in that runs with ballast."""
     kinds = {trial.algorithm.kind for trial in trials if trial.compute.parameters}
     return [
-        f"compute.parameters gives {kind} a flat vector that may be padded with zeros: "
-        "its results are wrong if it compresses, or uses the vector's length or layers"
+        f"{kind} gets a flat vector that compute.parameters may pad with zeros: its "
+        "results are wrong if it compresses, or uses the vector's length or layers"
         for kind in sorted(kinds)
         if loader.is_pinned(kind)
     ]

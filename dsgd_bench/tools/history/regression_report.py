@@ -30,7 +30,11 @@ from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.report.warnings.disturbance import check_disturbed
-from dsgd_bench.tools.history import provenance_diff, regression_table
+from dsgd_bench.tools.history import (
+    corrected_emulation,
+    provenance_diff,
+    regression_table,
+)
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.regression_table import ChangeRow
 from dsgd_bench.tools.history.run_set import RunSet
@@ -80,7 +84,7 @@ class RunComparison:
         changes = [
             change
             for method in METHODS
-            for change in method.compare(
+            for change in method.find_changes(
                 method.pair(_select(method, earlier), _select(method, later)),
                 allowed or 0.0,
             )
@@ -97,6 +101,8 @@ class RunComparison:
     @property
     def too_few_repeats(self) -> str:
         """A message if there are too few repeats for any significance, else ``""``."""
+        if all(map(corrected_emulation.affects, self.changes)):
+            return "no configuration is comparable: measure a new baseline"
         messages = [method.too_few_repeats(x) for method, x in self._by_method.items()]
         return next(filter(None, messages), "")
 
@@ -157,6 +163,10 @@ class RunComparison:
             for text in check_disturbed(runs)
         ]
         parts += [renderers.render_text(differences, limit), "", *disturbed]
+        if any(map(corrected_emulation.affects, self.changes)):
+            parts.append(
+                renderers.wrap_paragraph(corrected_emulation.EXPLANATION, limit)
+            )
         for side in self.before, self.after:
             for text in list_faults(side.rows):
                 parts.append(renderers.wrap_paragraph(f"In {side.name}: {text}", limit))

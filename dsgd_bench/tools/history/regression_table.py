@@ -10,6 +10,7 @@ from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
+from dsgd_bench.tools.history import corrected_emulation
 
 
 class ChangeRow(NamedTuple):
@@ -75,6 +76,8 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
 def format_verdict(row: ChangeRow) -> str:
     """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
     comparison = row.change.comparison
+    if corrected_emulation.affects(row.change):
+        return corrected_emulation.VERDICT
     if comparison is None:
         return "no common repeat"
     if comparison.ratio.low == comparison.ratio.high == 1.0:

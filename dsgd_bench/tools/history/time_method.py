@@ -10,7 +10,7 @@ from dsgd_bench.analysis.stats.paired import min_pairs
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection
-from dsgd_bench.tools.history import regression_table
+from dsgd_bench.tools.history import corrected_emulation, regression_table
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow
 from dsgd_bench.tools.history.run_set import RunSet
@@ -51,6 +51,22 @@ class TimeMethod:
     def compare(self, pairs: GroupPairs, tolerance: float = 0.0) -> list[TimeChange]:
         """Test the configurations as one family; `tolerance` is a fraction."""
         return compare_groups(pairs, tolerance)
+
+    def find_changes(
+        self, pairs: GroupPairs, tolerance: float = 0.0
+    ) -> list[TimeChange]:
+        """Like `compare`, but without a ratio where the emulation was corrected."""
+        comparable = {
+            index: pair
+            for index, pair in enumerate(pairs)
+            if not corrected_emulation.separates(*pair)
+        }
+        tested = self.compare(list(comparable.values()), tolerance)
+        changes = dict(zip(comparable, tested, strict=True))
+        return [
+            changes.get(index) or TimeChange(old, new, to_target=False, comparison=None)
+            for index, (old, new) in enumerate(pairs)
+        ]
 
     def figures(self, groups: Sequence[RunGroup]) -> tuple[str, list[Estimate | None]]:
         """Return the unit and the figures of one configuration's measurements."""

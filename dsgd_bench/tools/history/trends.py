@@ -24,7 +24,7 @@ from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.report.warnings import checks as warnings
-from dsgd_bench.tools.history import provenance_diff
+from dsgd_bench.tools.history import corrected_emulation, provenance_diff
 from dsgd_bench.tools.history.archive import commit_hash
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.run_set import RunSet
@@ -187,7 +187,7 @@ def _build_history(
     for index, group in enumerate(groups):
         if predecessor := predecessors.get(_identify(group)):
             pairs[index] = predecessor, group
-    changes = dict(zip(pairs, method.compare(list(pairs.values())), strict=True))
+    changes = dict(zip(pairs, method.find_changes(list(pairs.values())), strict=True))
     entries = tuple(
         map(HistoryEntry, groups, times, map(changes.get, range(len(groups))))
     )
@@ -195,7 +195,11 @@ def _build_history(
 
 
 def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
-    """Return a warning if any time to target shown uses the legacy definition."""
+    """Return warnings if times shown use an earlier definition or emulation."""
+    histories = list(histories)
+    changes = (entry.change for history in histories for entry in history.entries)
+    is_corrected = any(map(corrected_emulation.affects, changes))
+    notes = [corrected_emulation.EXPLANATION] if is_corrected else []
     shown = (
         entry
         for history in histories
@@ -203,8 +207,9 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
         for entry in history.entries
     )
     if not any(legacy_runs.has_legacy(entry.group.rows) for entry in shown):
-        return []
+        return notes
     return [
+        *notes,
         f"Warning: times marked {legacy_runs.LEGACY_SUFFIX} use "
         f"{warnings.LEGACY_CAUSE}. They are not compared with other times.",
         warnings.LEGACY_REMEDY,
@@ -251,6 +256,8 @@ def _format_ratio(entry: HistoryEntry) -> str:
 
 
 def _format_verdict(entry: HistoryEntry) -> str:
+    if corrected_emulation.affects(entry.change):
+        return corrected_emulation.VERDICT
     return entry.change.significance.label if entry.change else MISSING
 
 

@@ -461,3 +461,48 @@ def test_delay_is_attributed_to_communication(kind: str) -> None:
         )
         results.append(total_seconds(slow, *names) > total_seconds(fast, *names))
     assert any(results) != ALGORITHMS[kind].control
+
+
+# --- transfers of several origins, and in both directions
+
+
+@pytest.mark.parametrize("kind", ["put", "get", "accumulate", "fetch"])
+def test_origins_queue_for_the_link_of_a_slow_target(kind: str) -> None:
+    def work(fabric: Fabric) -> float:
+        window = fabric.vectors(2 * LENGTH, np.zeros(0))
+        started = fabric.now()
+        if fabric.rank < 2:
+            part = slice(fabric.rank * LENGTH, (fabric.rank + 1) * LENGTH)
+            values = np.ones(LENGTH)
+            reads = kind in ("get", "fetch")
+            getattr(window, kind)(*((2, part, values) if reads else (values, 2, part)))
+            window.flush(2)
+        spent = fabric.now() - started
+        fabric.barrier()
+        window.free()
+        return spent
+
+    expected = [count * VECTOR_SECONDS + 2 * LATENCY for count in (1, 2)]
+    spent = sorted(run_with_slow_links(work, LAST_RANK_SLOW)[:2])
+    assert spent == pytest.approx(expected, abs=2 * WORD_SECONDS)
+
+
+@pytest.mark.parametrize(("flushes", "transfers"), [(False, 1), (True, 2)])
+def test_block_streams_back_unless_it_was_flushed(flushes, transfers) -> None:
+    def work(fabric: Fabric) -> float:
+        window = fabric.vectors(LENGTH, np.zeros(0))
+        values, part, started = np.ones(LENGTH), slice(0, LENGTH), fabric.now()
+        if fabric.rank == 0:
+            window.getting(2, part, values)()
+            if flushes:
+                window.flush(2)
+            window.put(values, 2, part)
+            window.flush(2)
+        spent = fabric.now() - started
+        fabric.barrier()
+        window.free()
+        return spent
+
+    assert run_with_slow_links(work, LAST_RANK_SLOW)[0] == pytest.approx(
+        WORD_SECONDS + transfers * VECTOR_SECONDS + 4 * LATENCY, abs=TOLERANCE
+    )

@@ -1,0 +1,71 @@
+"""The emulated model of a run: its size, its network and the cost of its arithmetic."""
+
+from typing import NamedTuple
+
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+
+
+class EmulatedModel(NamedTuple):
+    """The conditions of a run with ``compute.parameters``.
+
+    Attributes
+    ----------
+    parameters : int
+        Size of the emulated model.
+    gradient_seconds : float
+        Its time for one micro-batch; 0 if times are resampled.
+    simulated_network : str
+        Name of the preset or profile; empty on MPI, and for a study's own network.
+    bandwidth : float
+        Bit/s of the simulated or throttled links; 0 on a real network.
+    is_throttled : bool
+        Whether software limits all links to `bandwidth`.
+    hosts : int
+        Number of real or simulated hosts.
+    arithmetic_fraction : float
+        Fraction of the workers' time in which CPUs processed the vectors, beyond the
+        emulated gradient time. It is 0 on GPUs and in a simulation.
+    arithmetic_dominates : bool
+        Whether that took longer than the gradients, and longer than the network.
+    """
+
+    parameters: int
+    gradient_seconds: float
+    simulated_network: str
+    bandwidth: float
+    is_throttled: bool
+    hosts: int
+    arithmetic_fraction: float
+    arithmetic_dominates: bool
+
+
+def find_emulated_model(run: RunMetrics) -> EmulatedModel | None:
+    """Return the emulated model of a run, if it has one."""
+    settings, seconds = run.trial.factors, run.times.seconds
+    if not (parameters := settings.get("compute.parameters")):
+        return None
+    limit = settings.get("slowdown.links.bandwidth", 0.0)
+    selects_links = any(settings.get(f"slowdown.links.{x}") for x in ("ranks", "pairs"))
+    is_throttled = bool(limit) and not selects_links
+    simulated_bandwidth = settings.get("network.inter_node.bandwidth", 0.0)
+
+    gradient_seconds = settings.get("compute.seconds", 0.0)
+    compute, network = seconds.get("compute", 0.0), seconds.get("transfer", 0.0)
+    micro_batches = run.times.gradients * run.trial.accumulation
+    emulated = min(compute, gradient_seconds * micro_batches or compute)
+    arithmetic = 0.0
+    if run.fabric == "mpi" and settings.get("compute.device", "cpu") == "cpu":
+        arithmetic = seconds.get("update", 0.0) + compute - emulated
+        has_slow_links = limit or settings.get("slowdown.links.seconds")
+        if run.trial.nodes == 1 and not has_slow_links:  # the CPUs copy and add
+            arithmetic, network = arithmetic + network, 0.0
+    return EmulatedModel(
+        parameters=parameters,
+        gradient_seconds=gradient_seconds,
+        simulated_network=settings.get("network.name", ""),
+        bandwidth=limit if is_throttled else simulated_bandwidth,
+        is_throttled=is_throttled,
+        hosts=run.trial.nodes,
+        arithmetic_fraction=arithmetic / (sum(seconds.values()) or 1.0),
+        arithmetic_dominates=arithmetic > max(emulated, network),
+    )
