@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "d02bd815"
+LATEST = "f86e01b3"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -37,6 +37,7 @@ TRACE_FORMATS = {
     "266f7fa0": 11,
     "d02bd815": 11,
     "trace-12": 12,
+    "f86e01b3": 12,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -49,6 +50,7 @@ CHECKPOINT_FORMATS = {
     "20b2526d": 4,
     "266f7fa0": 5,
     "d02bd815": 5,
+    "f86e01b3": 5,
 }
 LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4, "checkpoint-5": 5}
 """Fixture -> the format of its checkpoints, which have a progress folder."""
@@ -127,6 +129,7 @@ RAISED_RULES = {
     "20b2526d": {},
     "266f7fa0": {},
     "d02bd815": {},
+    "f86e01b3": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 
