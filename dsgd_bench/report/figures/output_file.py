@@ -1,6 +1,7 @@
 """Figure file output in PNG, SVG, PDF and PGF, also for the ``--figure`` option."""
 
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 FORMATS = (".png", ".svg", ".pdf", ".pgf")
+
+VECTOR_FORMATS = ("pdf", "pgf", "svg")
 
 NO_TIMESTAMP = {".svg": {"Date": None}, ".pdf": {"CreationDate": None}}
 """Metadata overrides that omit timestamps, so that figure files are reproducible."""
@@ -64,3 +67,15 @@ def save(figure: "Figure", path: Path) -> None:
     with files.atomic_replace(path) as scratch:
         metadata = NO_TIMESTAMP.get(path.suffix)
         figure.savefig(scratch, format=path.suffix[1:], metadata=metadata)
+
+
+def find_formats(folder: Path) -> set[str]:
+    """Return the vector formats in which a folder has some figure."""
+    pairs = product(folder.glob("*.png"), VECTOR_FORMATS)
+    return {name for path, name in pairs if path.with_suffix(f".{name}").exists()}
+
+
+def remove(path: Path) -> None:
+    """Remove a figure in all formats, with its points."""
+    for name in ("png", "csv", *VECTOR_FORMATS):
+        path.with_suffix(f".{name}").unlink(missing_ok=True)

@@ -18,6 +18,7 @@ from dsgd_bench.report.figures import (
     loss,
     lower_bounds,
     node_scaling,
+    output_file,
     performance_profile,
     scaling,
     sensitivity,
@@ -37,7 +38,7 @@ from dsgd_bench.report.figures.drawing import (
     RenderedFigure,
     file_stem,
 )
-from dsgd_bench.report.figures.key.plans import plan_key_figures
+from dsgd_bench.report.figures.key.plans import list_paths, plan_key_figures
 from dsgd_bench.report.figures.released_labels import restore_labels
 from dsgd_bench.report.standard.answer import BenchmarkReport
 from dsgd_bench.report.standard.hours import HoursReport
@@ -114,7 +115,7 @@ def draw(
     kind : str
         Draw only this kind of figure; by default all kinds not in `ON_REQUEST`.
     formats : sequence of str
-        File formats in addition to PNG, such as ``"pdf"``.
+        File formats in addition to PNG, such as ``"pdf"``. Those in `folder` are added.
     all_figures : bool
         Whether to also draw the kinds in `ON_REQUEST`.
 
@@ -126,8 +127,14 @@ def draw(
     folder.mkdir(parents=True, exist_ok=True)
     drawings: list[RenderedFigure] = []
     remarks: list[str] = []
-    for plan in plan_figures(studies, folder):
-        is_default = not (plan.is_on_request or plan.kind in ON_REQUEST)
+    plans = list(plan_figures(studies, folder))
+    formats = sorted({*formats, *output_file.find_formats(folder)})
+    key_figures = {path for study in studies for path in list_paths(study, folder)}
+    for path in key_figures - {plan.path for plan in plans}:
+        output_file.remove(path)  # it shows trials that are now left out
+    for plan in plans:
+        is_optional = plan.is_on_request or plan.kind in ON_REQUEST
+        is_default = not is_optional or plan.path.exists()
         is_wanted = plan.kind == kind if kind else all_figures or is_default
         if not is_wanted:
             continue

@@ -58,6 +58,12 @@ def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
         )
 
 
+def list_paths(study: StudyReport, folder: Path) -> list[Path]:
+    """Return the PNG file of every key figure that a study can have."""
+    names = [OVERVIEW, *(figure.name for figure in FIGURES)]
+    return [folder / f"{file_stem(study.name)}-{name}.png" for name in names]
+
+
 def _plan_overview(
     study: StudyReport, folder: Path, parts: Sequence[Part], cells: Cells
 ) -> FigurePlan:
