@@ -82,6 +82,7 @@ nav:
           - "dsgd_bench.testing": docs/reference/api/testing.md
   - Explanation:
       - Measurement method: docs/explanation/measuring.md
+      - Several commands in one folder: docs/explanation/selection.md
       - Learning-rate convention: docs/explanation/learning-rate.md
       - Lower bounds: docs/explanation/bounds.md
       - MPI transport: docs/explanation/transport.md

@@ -135,7 +135,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         argv = sys.argv[1:] if argv is None else argv
         arguments = parser(argv[0] if argv else "").parse_args(argv)
-        arguments.argv = tuple(argv)
+        arguments.command_words = tuple(argv)
         environment.check_working_directory()
         if argv[0] not in RANK_COMMANDS:
             _warn_of_copies(argv[0])

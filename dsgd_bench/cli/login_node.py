@@ -26,7 +26,7 @@ def check_duration(
     ConfigError
         With the command that does the work and then submits from within a job.
     """
-    slurm, words = machine.slurm, getattr(arguments, "argv", ())
+    slurm, words = machine.slurm, getattr(arguments, "command_words", ())
     is_in_job = job_env.job_variables() is not job_env.NO_JOB
     if slurm is None or "submit" not in words[:1] or is_in_job:
         return

@@ -7,13 +7,14 @@ a report which of them belong together, and which came last; see `analysis.selec
 import hashlib
 import json
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct, structs
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import exclusions
+from dsgd_bench.config import exclusions, forms, large_messages
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
@@ -25,6 +26,9 @@ MAX_RECORD_BYTES = 2**30
 
 EXTENSIBLE_KEYS = ("ranks", "nodes", "repeats", "seed")
 """The keys of [study] with which a command adds trials to the same experiment."""
+
+OPTIONAL_TABLES = (forms.FORMS, large_messages.LARGE_MESSAGES)
+"""Tables that only add trials, and that a command loses if it names its algorithms."""
 
 
 class Configuration(Struct, frozen=True):
@@ -59,16 +63,19 @@ class Command(Struct, frozen=True):
     ----------
     configurations : tuple of Configuration
         All requested trials, including those that had finished before.
-    settings : str
-        Hash of the study as written, without its sizes, repeats and algorithms. It is
-        empty if the study is unknown.
+    settings : dict of str to str
+        Hashes of the study as written: one for each of its `OPTIONAL_TABLES`, and one
+        for the rest without sizes, repeats and algorithms. Empty for an unknown study.
     zipped : tuple of str
         The keys in ``study.zip``, whose values may belong to a size or an algorithm.
+    line : str
+        The command line of a measurement, which a report may quote but never runs.
     """
 
     configurations: tuple[Configuration, ...]
-    settings: str = ""
+    settings: dict[str, str] = {}
     zipped: tuple[str, ...] = ()
+    line: str = ""
 
     @property
     def is_simulated(self) -> bool:
@@ -95,6 +102,7 @@ def add(
     is_expected: Callable[[Trial], bool],
     *,
     is_subset: bool = False,
+    line: str = "",
 ) -> None:
     """Record a study as the latest command; the caller holds the folder's lock.
 
@@ -109,6 +117,8 @@ def add(
         other trials, so that those edited out of the study do not stay missing.
     is_subset : bool
         Whether the trials only extend the last command that had the same settings.
+    line : str
+        See `Command`.
 
     Raises
     ------
@@ -122,6 +132,7 @@ def add(
         has_same_fabric = command.is_simulated == latest.is_simulated
         if has_same_fabric and command.settings == latest.settings:
             latest = _describe_command(study, [*command.list_trials(), *study.trials])
+            line = command.line
             break
 
     latest_ids = set(map(trial_id, latest.list_trials()))
@@ -130,7 +141,7 @@ def add(
         ids = set(map(trial_id, filter(is_expected, command.list_trials())))
         if not ids <= latest_ids:
             earlier.append(command.restrict(ids))
-    write(folder, [*earlier, latest])
+    write(folder, [*earlier, structs.replace(latest, line=line)])
 
 
 def _describe_command(study: Study, trials: Sequence[Trial]) -> Command:
@@ -141,12 +152,14 @@ def _describe_command(study: Study, trials: Sequence[Trial]) -> Command:
 
     rules = exclusions.read_exclusions(study.tables.get("exclude", []))
     thinning = [rule for rule in rules if rule.keep_largest]
+    has_large_condition = large_messages.read_options(study.tables) is not None
     configurations = []
     for members in repeats.values():
         runs = tuple(sorted({(trial.repeat, trial.seed) for trial in members}))
         trial = _without_code(members[0])
-        is_largest_only = bool(exclusions.find_exclusion_reason(trial, thinning))
-        configurations.append(Configuration(trial, runs, is_largest_only))
+        is_thinned = bool(exclusions.find_exclusion_reason(trial, thinning))
+        is_large = has_large_condition and trial.compute.parameters > 0
+        configurations.append(Configuration(trial, runs, is_thinned or is_large))
 
     zips = study.tables.get("study", {}).get("zip", ())
     zipped = tuple(key.removeprefix("study.") for keys in zips for key in keys)
@@ -161,14 +174,37 @@ def _without_code(trial: Trial) -> Trial:
     return structs.replace(trial, sources=sources)
 
 
-def _hash_settings(study: Study) -> str:
+def _hash_settings(study: Study) -> dict[str, str]:
     if not study.tables:
-        return ""
+        return {}
     tables = {name: x for name, x in study.tables.items() if name != "algorithm"}
     written = tables.get("study", {}).items()
     tables["study"] = {key: x for key, x in written if key not in EXTENSIBLE_KEYS}
-    text = json.dumps(tables, sort_keys=True, default=str)
-    return hashlib.sha256(text.encode()).hexdigest()[:12]
+    parts = {name: dict(tables.pop(name)) for name in OPTIONAL_TABLES if name in tables}
+    # A command throttles the links according to the hosts of its largest size.
+    parts.get(large_messages.LARGE_MESSAGES, {}).pop("throttled", None)
+    hashes = {}
+    for name, part in (parts | {"study": tables}).items():
+        text = json.dumps(part, sort_keys=True, default=str)
+        hashes[name] = hashlib.sha256(text.encode()).hexdigest()[:12]
+    return hashes
+
+
+def list_lines(folder: Path, ids: Collection[str]) -> list[str]:
+    """Return the command lines that have requested measured trials; none if unknown.
+
+    The latest command is always the last, so that repeating them keeps the selection.
+    """
+    remaining, lines = set(ids), list[str]()
+    with suppress(TraceError):
+        for command in reversed(read(folder)):
+            requested = set(map(trial_id, command.list_trials()))
+            if not command.is_simulated and (remaining & requested or not lines):
+                lines.append(command.line)
+                remaining -= requested
+    # A line that occurs twice has read two versions of its study file.
+    is_repeatable = all(lines) and len(set(lines)) == len(lines)
+    return lines[::-1] if is_repeatable and not remaining else []
 
 
 def read(folder: Path) -> list[Command]:

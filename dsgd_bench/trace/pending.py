@@ -35,11 +35,14 @@ MAX_NAMED_ALGORITHMS = 8
 _DESCRIPTION = re.compile(r"(?P<algorithm>.*?) on (?P<ranks>\d{1,9}) ranks?\b")
 
 
-def record(study: Study, results: Path, *, is_part: bool = False) -> None:
+def record(
+    study: Study, results: Path, *, is_part: bool = False, line: str = ""
+) -> None:
     """Record a study as the latest command, and list its trials that have not started.
 
     They replace the earlier list, so that trials that were edited out of the study do
     not stay missing. If the study `is_part` of a larger one, they extend the list.
+    `line` is the command as typed.
 
     Raises
     ------
@@ -66,10 +69,12 @@ def record(study: Study, results: Path, *, is_part: bool = False) -> None:
         else:
             (folder / PENDING_FILE).unlink(missing_ok=True)
     adds_repeats = all(trial.repeat for trial in study.trials)
-    record_command(study, results, is_subset=adds_repeats)
+    record_command(study, results, is_subset=adds_repeats, line=line)
 
 
-def record_command(study: Study, results: Path, *, is_subset: bool) -> None:
+def record_command(
+    study: Study, results: Path, *, is_subset: bool, line: str = ""
+) -> None:
     """Add a study to its folder's `command_record`, unless it is a benchmark."""
     folder = results / study.name
     places = TrialLocator(folder)
@@ -85,17 +90,19 @@ def record_command(study: Study, results: Path, *, is_subset: bool) -> None:
     with suppress(OSError), lock_records(folder):
         with suppress(TraceError):
             listed = read(folder)
-        command_record.add(study, folder, is_expected, is_subset=is_subset)
+        command_record.add(study, folder, is_expected, is_subset=is_subset, line=line)
 
 
 @contextmanager
-def recorded(study: Study, results: Path, *, is_part: bool = False) -> Iterator[None]:
+def recorded(
+    study: Study, results: Path, *, is_part: bool = False, line: str = ""
+) -> Iterator[None]:
     """Keep the record of a study that runs in the block; a complete run leaves none."""
-    record(study, results, is_part=is_part)
+    record(study, results, is_part=is_part, line=line)
     try:
         yield
     finally:
-        record(study, results, is_part=is_part)
+        record(study, results, is_part=is_part, line=line)
 
 
 def read(folder: Path) -> dict[str, str]:

@@ -6,7 +6,7 @@ algorithms to it, but no other settings, and no code that has been edited since.
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from dsgd_bench.analysis import labels
@@ -39,6 +39,8 @@ SCALED_KEYS = (
 
 SLOWDOWN_KEYS = ("slowdown.", labels.FAILURES_PREFIX)
 
+PARAMETERS_KEY, LINK_RATE_KEY = "compute.parameters", "slowdown.links.bandwidth"
+
 
 @dataclass(frozen=True)
 class Candidate:
@@ -69,32 +71,52 @@ class Candidate:
         """All settings but the seed."""
         return frozenset(self.trial.factors.items())
 
-    def repeats(self, other: "Candidate") -> bool:
-        """Return whether both trials would be pooled as runs of one configuration."""
-        known_nodes = {self.trial.nodes, other.trial.nodes} - {0}
-        return self.configuration == other.configuration and len(known_nodes) <= 1
-
 
 @dataclass(frozen=True)
 class Request:
     """The trials of one command; see `command_record.Command`."""
 
     candidates: Sequence[Candidate]
-    settings: str = ""
+    settings: Mapping[str, str] = field(default_factory=dict)
     zipped: tuple[str, ...] = ()
+
+    def has_same_study(self, other: "Request") -> bool:
+        """Return whether both studies are known, and agree in their common tables."""
+        common = self.settings.keys() & other.settings.keys()
+        return bool(common) and all(
+            self.settings[x] == other.settings[x] for x in common
+        )
+
+    def has_other_placement(self, other: "Request") -> bool:
+        """Return whether the commands have put equally many ranks on other nodes."""
+        own, others = (
+            {
+                (x.trial.ranks, x.trial.nodes)
+                for x in request.candidates
+                if x.trial.nodes
+            }
+            for request in (self, other)
+        )
+        common_ranks = dict(own).keys() & dict(others).keys()
+        return common_ranks != dict(own & others).keys()
 
 
 def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
     """Return the trials of the first request, and the older ones that join them."""
     latest, *earlier = requests
-    matching = [_list_matching(request, latest) for request in earlier]
+    matching = []
+    for request in earlier:
+        if request.has_same_study(latest):
+            latest = replace(latest, settings={**request.settings, **latest.settings})
+        if not request.has_other_placement(latest):
+            matching.append(_list_matching(request, latest))
     largest = max(x.trial.ranks for xs in (latest.candidates, *matching) for x in xs)
 
     selected = list(latest.candidates)
     for candidates in matching:
         kept = [
             candidate
-            for candidate in candidates
+            for candidate in _without_other_links(candidates, selected)
             if candidate.trial.ranks == largest or not candidate.is_largest_only
         ]
         selected += _list_additions(_without_edited_code(kept, selected), selected)
@@ -103,7 +125,7 @@ def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
 
 def _list_matching(request: Request, latest: Request) -> list[Candidate]:
     """Return the trials whose settings the latest command has, in any of its cells."""
-    is_same_study = bool(request.settings) and request.settings == latest.settings
+    is_same_study = request.has_same_study(latest)
     ignored: tuple[str, ...] = CELL_KEYS
     if is_same_study:
         ignored += latest.zipped
@@ -128,6 +150,22 @@ def _list_matching(request: Request, latest: Request) -> list[Candidate]:
         if describe(candidate.trial, own_keys) in current[own_keys]:
             matching.append(candidate)
     return matching
+
+
+def _without_other_links(
+    candidates: Sequence[Candidate], selected: Sequence[Candidate]
+) -> list[Candidate]:
+    """Drop the condition with large messages if its throttling has changed since."""
+    large = [x for x in selected if x.trial.factors.get(PARAMETERS_KEY)]
+    by_size = _group(large, lambda x: x.trial.ranks)
+    kept = []
+    for candidate in candidates:
+        trial = candidate.trial
+        rates = {x.trial.factors[LINK_RATE_KEY] for x in by_size[trial.ranks]}
+        has_other_rate = rates and trial.factors[LINK_RATE_KEY] not in rates
+        if not (trial.factors.get(PARAMETERS_KEY) and has_other_rate):
+            kept.append(candidate)
+    return kept
 
 
 def _without_edited_code(
@@ -156,7 +194,7 @@ def _list_additions(
     for algorithm, earlier in _group(candidates, lambda x: x.algorithm).items():
         is_revised = _is_revised(earlier, by_algorithm[algorithm])
         for candidate in earlier:
-            runs = filter(candidate.repeats, by_configuration[candidate.configuration])
+            runs = by_configuration[candidate.configuration]
             seeds = {run.trial.seed for run in runs}
             if candidate.trial.seed not in seeds and (seeds or not is_revised):
                 additions.append(candidate)
@@ -165,14 +203,20 @@ def _list_additions(
 
 def _is_revised(earlier: Sequence[Candidate], later: Sequence[Candidate]) -> bool:
     """Return whether later commands have changed the settings of one algorithm."""
-    cells = _group(later, lambda x: (x.trial.ranks, x.trial.slowdown))
-    for candidate in earlier:
-        runs = cells[candidate.trial.ranks, candidate.trial.slowdown]
-        if runs and not any(map(candidate.repeats, runs)):
-            return True
-    earlier_forms = {candidate.trial.label for candidate in earlier}
-    later_forms = {candidate.trial.label for candidate in later}
-    return bool(earlier_forms - later_forms and later_forms - earlier_forms)
+    before, after = _list_variants(earlier), _list_variants(later)
+    # A command that has only more variants, or only fewer, has changed none.
+    return any(before[key] - after[key] and after[key] - before[key] for key in before)
+
+
+def _list_variants(candidates: Sequence[Candidate]) -> dict[Hashable, set[Hashable]]:
+    """Return the configurations of each cell, and the forms that all sizes share."""
+    variants: dict[Hashable, set[Hashable]] = defaultdict(set)
+    for candidate in candidates:
+        trial = candidate.trial
+        variants[trial.ranks, trial.slowdown].add(candidate.configuration)
+        if trial.ranks > 1 and not candidate.is_largest_only:
+            variants["forms"].add(trial.label)
+    return variants
 
 
 def _group(

@@ -21,7 +21,13 @@ from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.interruption import advise_on_interrupt
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_until_significant
-from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
+from dsgd_bench.cli.rerun_option import (
+    add_rerun_disturbed_option,
+    add_rerun_legacy_option,
+    format_command_line,
+    set_aside_disturbed,
+    set_aside_legacy,
+)
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
     print_data_assumptions,
@@ -93,6 +99,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_until_significant(command)
     add_tune_option(command)
     add_rerun_legacy_option(command)
+    add_rerun_disturbed_option(command)
     add_save_models_option(command)
     add_output_options(command)
     add_mllog_option(command)
@@ -132,6 +139,7 @@ def execute(arguments: argparse.Namespace) -> int:
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
+        set_aside_disturbed(study, arguments)
         with (
             advise_on_interrupt(arguments.results / study.name),
             _record_pending(study, arguments),
@@ -171,7 +179,8 @@ def _record_pending(
         pending.record_command(study, arguments.results, is_subset=True)
         return nullcontext()
     is_part = bool(arguments.ranks or arguments.nodes) or nodes.takes_all_ranks(study)
-    return pending.recorded(study, arguments.results, is_part=is_part)
+    line = format_command_line(arguments)
+    return pending.recorded(study, arguments.results, is_part=is_part, line=line)
 
 
 def _read_inputs(
@@ -301,9 +310,11 @@ def _set_aside_in_job(
     from dsgd_bench.study.ranks import rank_process
     from dsgd_bench.study.reuse import saved_models
 
-    if arguments.rerun_legacy or saved_models.are_requested(study):
+    reruns = arguments.rerun_legacy or arguments.rerun_disturbed
+    if reruns or saved_models.are_requested(study):
         with rank_process.heartbeat_only_watchdog(fabric):
             if fabric.rank == 0:
                 set_aside_legacy(study, arguments)
+                set_aside_disturbed(study, arguments)
                 saved_models.set_aside_unsaved(study, arguments.results)
             fabric.barrier()

@@ -19,7 +19,11 @@ from dsgd_bench.cli.arguments import (
 )
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.job_costs import print_job_table
-from dsgd_bench.cli.rerun_option import add_rerun_legacy_option
+from dsgd_bench.cli.rerun_option import (
+    add_rerun_disturbed_option,
+    add_rerun_legacy_option,
+    format_command_line,
+)
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
     print_data_assumptions,
@@ -76,6 +80,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_tune_option(command)
     add_rerun_legacy_option(command)
+    add_rerun_disturbed_option(command)
     add_save_models_option(command)
     add_benchmark_options(command)
     command.set_defaults(handler=execute)
@@ -97,9 +102,15 @@ def execute(arguments: argparse.Namespace) -> int:
     _warn_about_unrequested_gpus(submission)
     _warn_about_missing_cupy(submission)
     if not arguments.dry_run:
-        pending.record(study, results, is_part=bool(arguments.nodes))
+        line = format_command_line(arguments)
+        pending.record(study, results, is_part=bool(arguments.nodes), line=line)
     action = print_dry_run if arguments.dry_run else submit_jobs
-    action(submission, failed=arguments.failed, rerun_legacy=arguments.rerun_legacy)
+    action(
+        submission,
+        failed=arguments.failed,
+        rerun_legacy=arguments.rerun_legacy,
+        rerun_disturbed=arguments.rerun_disturbed,
+    )
     return 0
 
 
@@ -122,7 +133,11 @@ def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission
 
 
 def submit_jobs(
-    submission: Submission, *, failed: bool, rerun_legacy: bool = False
+    submission: Submission,
+    *,
+    failed: bool,
+    rerun_legacy: bool = False,
+    rerun_disturbed: bool = False,
 ) -> None:
     """Submit the missing trials of a study and print the submitted jobs.
 
@@ -135,7 +150,9 @@ def submit_jobs(
     from dsgd_bench.study.submission import submit
 
     with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
-        rerun_ids = _set_aside_trials(submission, legacy=rerun_legacy, dry_run=False)
+        rerun_ids = _set_aside_trials(
+            submission, legacy=rerun_legacy, disturbed=rerun_disturbed, dry_run=False
+        )
         plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
         _print_overview(submission, plan)
         _warn_about_withheld_variables(submission, plan)
@@ -168,12 +185,18 @@ def _report_with_settings(submission: Submission) -> None:
 
 
 def print_dry_run(
-    submission: Submission, *, failed: bool, rerun_legacy: bool = False
+    submission: Submission,
+    *,
+    failed: bool,
+    rerun_legacy: bool = False,
+    rerun_disturbed: bool = False,
 ) -> None:
     """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
     from dsgd_bench.study.submission import submit
 
-    rerun_ids = _set_aside_trials(submission, legacy=rerun_legacy, dry_run=True)
+    rerun_ids = _set_aside_trials(
+        submission, legacy=rerun_legacy, disturbed=rerun_disturbed, dry_run=True
+    )
     plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
     if plan.groups:
         printing.print_lines(PREVIEW_NOTICE.split("\n"))
@@ -185,15 +208,17 @@ def print_dry_run(
 
 
 def _set_aside_trials(
-    submission: Submission, *, legacy: bool, dry_run: bool
+    submission: Submission, *, legacy: bool, disturbed: bool, dry_run: bool
 ) -> set[str]:
     """Set aside the finished trials that must run again, and return their ids."""
-    from dsgd_bench.study.reuse import legacy_trials, saved_models
+    from dsgd_bench.study.reuse import disturbed_trials, legacy_trials, saved_models
 
     study, results = submission.study, submission.folder.parent
     ids = saved_models.set_aside_unsaved(study, results, dry_run=dry_run)
     if legacy:
         ids |= legacy_trials.move_to_superseded(study, results, dry_run=dry_run)
+    if disturbed:
+        ids |= disturbed_trials.set_aside(study, results, dry_run=dry_run)
     return ids
 
 

@@ -43,23 +43,25 @@ MIN_WRAPPED_COLUMNS = 20
 WrappedRow = list[tuple[str, ...]]
 """The lines of a row whose cells are wrapped."""
 
+BEFORE_COMMAND = ", run: "
+"""Words before a command that ends a paragraph, and stays on one line for copying."""
+
 _UNIT = re.compile(r"(?<=\d) (?=(?:s|min|h|%|\N{MULTIPLICATION SIGN})(?!\w))")
 """Matches the space between a number and its unit, where lines must not break."""
 
 
 def wrap_paragraph(content: str, columns: int, mark: str = "", indent: int = 2) -> str:
     """Wrap text with a hanging indent, prefixing the first line with `mark`."""
+    text, separator, command = printable(content).partition(BEFORE_COMMAND)
     wrapped = textwrap.fill(
-        _UNIT.sub(
-            "\0", printable(content)
-        ),  # the output of `printable` never contains NUL
+        _UNIT.sub("\0", text + separator),  # `printable` never returns NUL
         min(columns, MAX_TEXT_COLUMNS),
         initial_indent=mark,
         subsequent_indent=" " * indent,
         break_on_hyphens=False,  # keep file names intact for copying
         break_long_words=False,
     )
-    return wrapped.replace("\0", " ")
+    return wrapped.replace("\0", " ") + (command and f"\n{' ' * indent}{command}")
 
 
 def table_width(table: ReportTable) -> int:

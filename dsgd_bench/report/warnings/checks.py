@@ -205,6 +205,11 @@ def check_unfinished(context: WarningContext) -> Iterator[str]:
         )
 
 
+def check_disturbed(context: WarningContext) -> Iterator[str]:
+    """Warn about runs whose ranks lost CPU time to causes outside the job."""
+    return disturbance.check_disturbed(context.rows, context.collected.folder)
+
+
 def check_replaced(context: WarningContext) -> Iterator[str]:
     """Name the earlier versions of plug-ins that a benchmark leaves out."""
     if replaced := context.collected.replaced:
@@ -825,7 +830,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
-    "disturbed": _adapt_check(disturbance.check_disturbed, "rows"),
+    "disturbed": check_disturbed,
     "oversubscribed": check_oversubscribed,
     "shared-gpus": check_shared_gpus,
     "rocm": check_rocm_fallbacks,

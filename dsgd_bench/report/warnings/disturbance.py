@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from math import inf
+from pathlib import Path
 from statistics import median
 
 from dsgd_bench.analysis.comparison import ConfigSummary
@@ -9,6 +10,8 @@ from dsgd_bench.analysis.metrics.disturbance import NAMED_SHARE, Disturbance
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, undisturbed_fraction
 from dsgd_bench.analysis.standard.diagnosis.rings import select_hosts
 from dsgd_bench.io.hostlist import locate_hosts
+from dsgd_bench.report.tables.renderers import BEFORE_COMMAND
+from dsgd_bench.trace import command_record
 
 
 def ranking_caveat(rivals: Sequence[ConfigSummary], seconds: float) -> str:
@@ -25,21 +28,23 @@ def ranking_caveat(rivals: Sequence[ConfigSummary], seconds: float) -> str:
     return f"a rank of {name} {disturbance}, which could change the ranking"
 
 
-def check_disturbed(runs: Sequence[RunMetrics]) -> Iterator[str]:
+def check_disturbed(
+    runs: Sequence[RunMetrics], folder: Path | None = None
+) -> Iterator[str]:
     """Warn about runs whose ranks lost CPU time to causes outside the job."""
     if disturbance := _largest_disturbance(runs):
-        count = sum(run.times.disturbance is not None for run in runs)
+        ids = [run.trial.id for run in runs if run.times.disturbance]
         hosts: set[str] = set()
         for run in runs:
             own = run.times.disturbance
             if own and own.worst_rank >= NAMED_SHARE * disturbance.worst_rank:
                 hosts |= select_hosts(run, own.workers)
+        remedy = ", add --rerun-disturbed to their command."
+        if folder and (lines := command_record.list_lines(folder, ids)):
+            remedy = BEFORE_COMMAND + "; ".join(f"{x} --rerun-disturbed" for x in lines)
         yield (
-            f"The machine was disturbed in {count} of {len(runs)} runs"
-            f"{locate_hosts(hosts)}; in the worst, a rank {disturbance}."
-            " The times are too long, most of all for algorithms"
-            " whose workers wait for each other. Run the study again in another results"
-            " folder, on cores that the job has to itself."
+            f"The machine was disturbed in {len(ids)} of {len(runs)} runs"
+            f"{locate_hosts(hosts)}: a rank {disturbance}. To repeat just these{remedy}"
         )
 
 

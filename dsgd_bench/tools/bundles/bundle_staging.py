@@ -83,17 +83,20 @@ class StagingFolder:
     def _add_commands(self, studies: Sequence[StudyReport], target: Path) -> None:
         """Copy the `command_record` of a folder, so that the selection is the same."""
         ids = {name for x in studies for name in (*x.ids.values(), *x.missing)}
-        numbers = {"": ""}  # a hash would confirm a guess of a withheld setting
+        numbers: dict[str, str] = {}  # a hash would confirm a guess of a secret
         published = []
         for command in command_record.read(studies[0].folder):
             entries = tuple(
                 structs.replace(entry, trial=self._publish(entry.trial))
                 for entry in command.restrict(ids).configurations
             )
-            number = numbers.setdefault(command.settings, str(len(numbers)))
+            settings = {
+                name: numbers.setdefault(digest, str(len(numbers)))
+                for name, digest in command.settings.items()
+            }
             if entries:
                 published.append(
-                    command_record.Command(entries, number, command.zipped)
+                    command_record.Command(entries, settings, command.zipped)
                 )
         if published:
             target.mkdir(parents=True, exist_ok=True)

@@ -121,6 +121,24 @@ def test_resubmits_legacy_trials_only_on_request(submit_folder, slurm_control, c
     assert (submission.folder / "_superseded" / trial_id(legacy) / "trace.h5").exists()
 
 
+def test_resubmits_only_the_disturbed_trials(submit_folder, slurm_control, monkeypatch):
+    submission = build_submission(submit_folder)
+    for trial in submission.study.trials:
+        write_marker(submission, trial, "READY")
+    disturbed = trial_id(submission.study.trials[0])
+    monkeypatch.setattr(
+        "dsgd_bench.study.reuse.disturbed_trials._is_disturbed",
+        lambda folder: folder.name == disturbed,
+    )
+    run_submit("--rerun-disturbed", "--dry-run")
+    assert (submission.folder / disturbed / "READY").exists()
+    run_submit("--rerun-disturbed")
+    (job,) = submitted_folders(slurm_control)
+    listed = (submission.folder / "jobs" / job / "trials.txt").read_text()
+    assert [line.split()[0] for line in listed.splitlines()] == [disturbed]
+    assert (submission.folder / "_superseded" / disturbed / "READY").exists()
+
+
 def rename_to_legacy_ids(submission):
     """Rename every trial folder to an earlier version's id; return the names."""
     places = {}

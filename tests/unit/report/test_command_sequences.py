@@ -1,0 +1,155 @@
+"""The answer of a folder after several commands equals that of a single command."""
+
+import json
+import random
+import shutil
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.cli import dispatch
+from dsgd_bench.report import read_report
+from dsgd_bench.report.export.records import records_to_csv
+from dsgd_bench.report.figures import registry
+from dsgd_bench.report.figures.key.plans import list_paths
+from dsgd_bench.trace.command_record import RECORD_FILE
+
+STUDY = """\
+study = { ranks = 3, budget = { steps = 8 }, reference_ranks = 2 }
+problem = { kind = "quadratic", dimension = 6 }
+optimizer = { lr = 0.1 }
+compute = { mode = "emulated", seconds = 0.002 }
+measure = { target = { loss = 1.7 }, snapshots = 4 }
+slowdown = { kind = "constant", ranks = [0], factor = 2 }
+algorithm = { kind = ["allreduce", "adpsgd"] }
+"""
+
+CORRECTIONS = {
+    "measure.target.loss": 1.8,
+    "problem.dimension": 5,
+    "problem.batch": 16,
+    "compute.seconds": 0.01,
+    "optimizer.lr": 0.15,
+    "study.budget.steps": 10,
+    "slowdown.factor": 5,
+    "network.preset": "infiniband-100",
+}
+
+FOLDER = Path("results/tiny")
+
+SEEDS = [
+    0,
+    *(pytest.param(x, marks=[pytest.mark.slow, pytest.mark.ci]) for x in range(1, 4)),
+    *(pytest.param(x, marks=pytest.mark.slow) for x in range(4, 12)),
+]
+
+
+@pytest.fixture(autouse=True)
+def study_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("tiny.toml").write_text(STUDY)
+
+
+def simulate(changes, results="results"):
+    study = db.read_study("tiny.toml", changes)
+    return db.simulate(study, results=results, progress=False)
+
+
+def read_answer(folder):
+    """Return the short report without the count, and the points of the key figures."""
+    report = read_report(folder)
+    lines = report.format_body(80, is_full=False)
+    paths = list_paths(report.studies[0], Path())
+    plans = registry.plan_figures(report.studies, Path())
+    points = {x.kind: records_to_csv(x.records()) for x in plans if x.path in paths}
+    assert "convergence" in points
+    return [line for line in lines if "answer leaves out" not in line], points
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_corrections_give_the_answer_of_the_last_command(seed):
+    rng = random.Random(seed)
+    changes, ran = {}, set()
+    for key in rng.sample(list(CORRECTIONS), rng.randint(2, 3)):
+        changes[key] = CORRECTIONS[key]
+        changes["study.ranks"] = rng.sample([1, 2, 3], rng.randint(1, 2))
+        changes["algorithm.kind"] = ["allreduce", rng.choice(["adpsgd", "sgp"])]
+        ran.update(simulate(changes).traces)
+    last = simulate(changes, "empty").traces
+    assert read_answer(FOLDER) == read_answer(Path("empty/tiny"))
+    (study,) = read_report(FOLDER).studies
+    assert {run.trial.id for run in study.rows} == ran
+    assert study.left_out == len(ran) - len(last) > 0
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_additions_give_the_answer_of_their_union(seed):
+    rng = random.Random(seed)
+    union = {"study.ranks": [2], "study.repeats": 1, "algorithm.kind": ["allreduce"]}
+    simulate(union)
+    for key in rng.sample(list(union), 3):
+        if key == "study.repeats":
+            added = union[key] = 2
+        else:
+            added = rng.choice([1, 3] if key == "study.ranks" else ["adpsgd", "sgp"])
+            union[key] = [*union[key], added]
+        simulate(union | {key: added})
+    simulate(union, "empty")
+    assert read_answer(FOLDER) == read_answer(Path("empty/tiny"))
+    assert read_report(FOLDER).studies[0].left_out == 0
+
+
+@pytest.mark.usefixtures("no_figures")
+def test_a_command_that_runs_nothing_restores_its_answer_everywhere(capsys):
+    first = simulate({})
+    others = simulate({"measure.target.loss": 1e-9}).traces
+    assert dispatch.main(["simulate", "tiny.toml", "-j1"]) == 0
+    answer = "\n".join(read_report(FOLDER).format_body(100, is_full=False))
+    assert answer in capsys.readouterr().out
+    assert "1e-09" not in answer
+    pages = [(FOLDER / name).read_text() for name in ("report.md", "report.html")]
+    assert all("leaves out 2 trials" in text for text in (answer, *pages))
+    (summary,) = json.loads((FOLDER / "summary.json").read_text())["studies"]
+    assert (len(summary["points"]), summary["left_out"]) == (4, sorted(others))
+    sentences = [verdict.sentence for verdict in first.verdicts]
+    assert [winner["sentence"] for winner in summary["winners"]] == sentences
+    assert [verdict.sentence for verdict in db.load(FOLDER).verdicts] == sentences
+    assert "1e-09" in read_report(FOLDER).terminal()
+
+
+def test_a_swept_target_stays_whole_without_a_record():
+    simulate({"measure.target.loss": [1.7, 1.8]})
+    (FOLDER / RECORD_FILE).unlink()
+    assert read_report(FOLDER).studies[0].left_out == 0
+
+
+def test_only_a_selected_trial_makes_the_report_incomplete():
+    earlier = min(simulate({"optimizer.lr": 0.2}).traces)
+    current = min(simulate({}).traces)
+    (FOLDER / earlier / "READY").unlink()
+    assert " OK " in read_report(FOLDER).status().sentinel()
+    shutil.rmtree(FOLDER / current)
+    report = read_report(FOLDER)
+    assert report.studies[0].selected.missing == (current,)
+    assert " FAIL " in report.status().sentinel()
+
+
+def test_no_file_of_a_key_figure_keeps_earlier_results(monkeypatch):
+    def write_points(plan, formats):
+        for suffix in ("png", "csv", *formats):
+            plan.path.with_suffix(f".{suffix}").write_text(str(list(plan.records())))
+
+    monkeypatch.setattr("dsgd_bench.report.figures.drawing.draw", write_points)
+    figures = FOLDER / "figures"
+    simulate({"study.ranks": [2, 3]})
+    registry.draw(read_report(FOLDER).studies, figures, formats=["pdf", "svg"])
+    assert list(figures.glob("*node-speedup.pdf"))
+    before = {path.read_text() for path in figures.glob("*convergence.*")}
+
+    simulate({"compute.seconds": 0.01})
+    registry.draw(read_report(FOLDER).studies, figures)
+    after = [path.read_text() for path in figures.glob("*convergence.*")]
+    assert after == [after[0]] * 4
+    assert after[0] not in before
+    assert not list(figures.glob("*node-speedup.*"))
