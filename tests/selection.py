@@ -33,19 +33,23 @@ QUICK = (
     "unit/analysis/stats",
     "unit/analysis/test_winners.py",
     "unit/config/standard",
+    "unit/config/test_shipped_sweep.py",
     "unit/config/validation/test_checks.py",
     "unit/exchanges",
     "unit/fabric",
     "unit/graphs",
+    "unit/report/answer",
+    "unit/report/figures/key",
     "unit/report/standard",
     "unit/report/test_command_sequences.py",
     "unit/slowdowns",
     "unit/spec",
+    "unit/study/ranks/test_rank_launcher.py",
     "unit/study/standard",
     "unit/trace",
     "unit/trial",
 )
-"""The path of a trial from the command to its time to target, and the benchmark."""
+"""The path of a trial from the command to the sweep's answer, and the benchmark."""
 
 NOT_QUICK = (
     "algorithms/compressed",

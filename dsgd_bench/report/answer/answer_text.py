@@ -44,11 +44,16 @@ def format_warnings(study: StudyReport, width: int) -> list[str]:
         texts.append(f"{verification.TITLE}: {summary}; see --verbose.")
     texts += study.overview.caveats
     texts += (
-        _SENTENCE_BREAK.split(warning.text)[0]
+        first_sentence(warning.text)
         for warning in study.warnings
         if warning.kind not in (*FAILURE_KINDS, *OMITTED_KINDS)
     )
     return [wrap_paragraph(text, min(width, MAX_COLUMNS), "! ") for text in texts]
+
+
+def first_sentence(text: str) -> str:
+    """Return the part of a warning that states its cause."""
+    return _SENTENCE_BREAK.split(text)[0]
 
 
 def _format_note(note: Note, width: int) -> str:

@@ -248,7 +248,11 @@ def _format_warnings(
             continue
         printed[warning.kind] += 1
         if printed[warning.kind] <= limits.get(warning.kind, MAX_WARNINGS_PER_KIND):
-            yield wrap_paragraph(warning.text, width, "! ")
+            is_routine = overview.trains_to_target and warning.kind == "oversubscribed"
+            text = (
+                answer_text.first_sentence(warning.text) if is_routine else warning.text
+            )
+            yield wrap_paragraph(text, width, "! ")
         else:
             hidden += 1
     if hidden:

@@ -7,7 +7,8 @@ from math import inf
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.leader import count_required_runs
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
-from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
+from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
 
 TARGET_MARGIN = 1.05
@@ -39,7 +40,7 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return ""
     repeats = _advise_on_repeats(headline, columns)
     if headline.trial.target and untuned:
-        return f"{_advise_on_tuning()} {repeats}".rstrip()
+        return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
 
 
@@ -73,8 +74,13 @@ def _advise_on_misses(missed: Sequence[ConfigSummary]) -> str:
     )
 
 
-def _advise_on_tuning() -> str:
-    return "--tune gives each algorithm its own rate."
+def _advise_on_tuning(columns: Sequence[Column]) -> str:
+    configs = [config for column in columns for config in column.verdict.configs]
+    seconds = estimate_tuning_seconds(config.group.first for config in configs)
+    return (
+        "--tune gives each algorithm its own rate (about"
+        f" {format_roughly(seconds)} of CPU time)."
+    )
 
 
 def _advise_on_repeats(headline: Column, columns: Sequence[Column]) -> str:

@@ -5,15 +5,17 @@ from math import inf
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.display_names import name_kind, read_slow_links
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.io.phrases import join_names
+from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.lead import join_algorithms
 from dsgd_bench.report.answer.verdict_reason import find_cause
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_number,
+    format_percent,
     format_range,
     format_si,
 )
@@ -123,23 +125,31 @@ def describe_setup(columns: Sequence[Column]) -> str:
     networks = {row.trial.factors.get(labels.NETWORK_NAME_KEY) for row in rows}
     if len(networks) == 1 and all(networks):
         parts.append(f"on {networks.pop()}")
-    large = [row for row in rows if labels.PARAMETERS_KEY in row.trial.factors]
-    return ", ".join(parts) + "." + (f" {_describe_ballast(large)}" if large else "")
+    models = list(filter(None, (find_emulated_model(row.group.first) for row in rows)))
+    return ", ".join(parts) + "." + (f" {_describe_ballast(models)}" if models else "")
 
 
-def _describe_ballast(rows: Sequence[ConfigSummary]) -> str:
-    """Return the emulated size, and the network over which it was measured."""
-    sizes = sorted({row.trial.factors[labels.PARAMETERS_KEY] for row in rows})
-    rates = {read_slow_links(row.trial).bandwidth for row in rows}
-    if len(rates) == 1 and all(rates):
-        network = f" at {format_si(rates.pop(), 'bit/s')} in software"
-    elif rows[0].group.first.fabric == "virtual" or any(rates):
-        network = ""
-    elif (nodes := max(row.group.nodes for row in rows)) > 1:
-        network = f" on the network of {nodes} hosts"
-    else:
-        network = " within one host, with no network"
-    return (
-        f"Large messages emulate {join_names([*map(format_count, sizes)], 'or')}"
-        f" parameters{network}; the samples needed are those of the small model."
+def _describe_ballast(models: Sequence[EmulatedModel]) -> str:
+    """Return the emulated size, its network, and whether CPUs limited the steps."""
+    sizes = map(format_count, sorted({model.parameters for model in models}))
+    rates = {model.bandwidth for model in models}
+    hosts = max(model.hosts for model in models)
+    network = ""  # if it varies, the table names it
+    if not any(rates):
+        network = (
+            f" between {hosts} hosts" if hosts > 1 else " on one host, with no network"
+        )
+    elif len(rates) == 1:
+        network = f" at {format_si(rates.pop(), 'bit/s')}"
+        network += " in software" if models[0].is_throttled else ""
+    text = (
+        f"Large messages emulate {join_names(list(sizes), 'or')} parameters{network};"
+        " the samples needed are those of the small model."
     )
+    if shares := [x.arithmetic_fraction for x in models if x.arithmetic_dominates]:
+        text += (
+            f" Arithmetic on the host dominates the steps of"
+            f" {pluralize(len(shares), 'cell')}, with up to"
+            f" {format_percent(max(shares))} % of the time."
+        )
+    return text

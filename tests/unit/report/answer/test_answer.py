@@ -3,15 +3,18 @@
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
-from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.config import read_study
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.answer_text import format_answer
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict import Certainty, decide
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
+from tests.support.runs import tuned_runs
 from tests.support.runs.report_verdicts import make_runs
 
 
@@ -265,3 +268,39 @@ def test_times_per_epoch_get_the_same_answer():
     )
     assert "SGP is fastest per epoch, 1.20 times as fast" in overview.lead
     assert overview.answer_tables[0].columns[0].unit == "seconds per epoch"
+
+
+def make_sweep_runs(seconds_of, *changes):
+    """Return runs of the shipped sweep's trials, with the given times."""
+    study = read_study("sweep", changes)
+    return [
+        replace(run, trial=trial_info(trial, "sweep"))
+        for trial in study.trials
+        for run in make_runs("sgp", seconds_of(trial))
+    ]
+
+
+def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
+    def seconds_of(trial):
+        if trial.algorithm.kind == "osgp" and trial.compute.accumulation == 2:
+            return 1.0
+        return None if trial.algorithm.kind == "independent" else 4.0
+
+    overview = answer(make_sweep_runs(seconds_of))
+    (table,) = overview.answer_tables
+    assert len(table.cells) == 8
+    assert "large messages, SGP is fastest, 4.00 times" in overview.lead
+    assert "OSGP (16 bits, 2 batches per step)" in note(overview, "Forms")
+    assert "2.56M parameters" in note(overview, "Set-up")
+    lines = format_answer(overview, 80)
+    assert sum(line.startswith("DASGD ") for line in lines) == 1
+
+
+@pytest.mark.parametrize(("spread", "is_tied"), [(0.02, False), (0.15, True)])
+def test_a_single_run_ties_within_the_spread_between_seeds(spread, is_tied):
+    runs = []
+    for kind, seconds in ("sgp", 1.0), ("allreduce", 1.2):
+        run = tuned_runs.runs(kind, seconds, lr=0.4)[0]
+        search = structs.replace(run.trial.tuning, spread=spread)
+        runs.append(replace(run, trial=replace(run.trial, tuning=search)))
+    assert ("spread between seeds" in note(answer(runs), "Key")) == is_tied
