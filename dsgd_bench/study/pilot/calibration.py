@@ -141,7 +141,8 @@ def _run_pilot(
     lr = min(choice.lr for choice in choices)
     factor = max(choice.budget_factor for choice in choices)
     samples = max(trial.budget.samples or 0 for trial in references)
-    warnings = [*errors, *(choice.warning for choice in choices if choice.warning)]
+    label = _describe_label(references[0]) if TARGET in keys else ""
+    warnings = errors + [choice.warning + label for choice in choices if choice.warning]
     return PilotRecord(
         target_loss=max(targets, default=None),
         lr=float(f"{lr:.3g}") if LR in keys else None,
@@ -170,6 +171,7 @@ def _choose(runs: PilotRuns, keys: Sequence[str]) -> rules.Choice:
             None if LR in keys else reference.optimizer.lr,
             has_target=reference.measure.has_target,
             has_budget=BUDGET not in keys,
+            guess_loss=runs.compute_guess_loss(),
         )
     except DsgdError:
         raise

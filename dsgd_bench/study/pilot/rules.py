@@ -43,13 +43,14 @@ BUDGET_FACTORS = (1, 2, 4, 8)
 MIN_FALL = 0.02
 """Fraction of the initial loss by which training must lower it."""
 
-ZERO_FRACTION = 1e-3
-"""Fraction of the initial loss that counts as zero."""
+ZERO_LOSS, ZERO_FRACTION = 0.01, 0.03
+"""A loss counts as zero below this value and this fraction of the initial loss.
+Regularization keeps even a perfect model's loss above 0."""
 
 EARLY_FRACTION = 1 / 6
 """Fraction of the budget within which all-reduce should not reach the target."""
 
-FLOOR_MARGIN = 0.03
+FLOOR_MARGIN, MIN_FLOOR_MARGIN = 0.03, 0.001
 """Distance of the target from the full runs' final loss, as a fraction of its fall."""
 
 EXPECTED_SHORT_RUNS, EXPECTED_FULL_RUNS = 19, 6
@@ -96,6 +97,12 @@ class LossCurve:
         """The lowest loss within `EARLY_FRACTION` of the run."""
         return float(self.losses[self.progress <= EARLY_FRACTION].min())
 
+    def is_zero_by(self, progress: float, tolerance: float = 1.0) -> bool:
+        """Return whether the loss vanishes within a fraction of the run."""
+        limit = tolerance * min(ZERO_LOSS, ZERO_FRACTION * self.initial)
+        lowest = self.losses[self.progress <= progress].min()
+        return bool(lowest <= limit) and self.final >= 0
+
 
 class Train(Protocol):
     """The pilot's runs."""
@@ -120,9 +127,16 @@ class Choice:
 
 
 def choose(
-    train: Train, given_lr: float | None, *, has_target: bool, has_budget: bool
+    train: Train,
+    given_lr: float | None,
+    *,
+    has_target: bool,
+    has_budget: bool,
+    guess_loss: float = math.inf,
 ) -> Choice:
     """Choose the settings that a study leaves open.
+
+    `guess_loss` is the loss of the best model that ignores its inputs, if known.
 
     Raises
     ------
@@ -139,17 +153,30 @@ def choose(
         raise NoAnswerError(fault)
     if has_target:
         return _fit_budget(train, lr, BUDGET_FACTORS[: 1 if has_budget else None])
-    if all(0 <= curve.early <= ZERO_FRACTION * curve.initial for curve in full):
+    # With the user's own budget, the same fraction may be many steps.
+    if not has_budget and all(curve.is_zero_by(EARLY_FRACTION / 2) for curve in full):
         raise NoAnswerError(
             "the loss is zero after a few steps, so all algorithms would tie: check "
-            "that no input gives away the label"
+            "that no input gives away the label, or set measure.target to run anyway"
         )
     short_lr = given_lr or 2 * lr
     short = _train_seeds(train, short_lr, SHORT_FRACTION)
     if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
         full.append(default)
         short.append(train(short_lr, SHORT_FRACTION, DEFAULT_SEED))
-    return Choice(lr, _choose_target(short, full))
+    return Choice(lr, _choose_target(short, full), warning=_doubt(full, guess_loss))
+
+
+def _doubt(full: Sequence[LossCurve], guess_loss: float) -> str:
+    """Return a warning if the task looks impossible or trivial."""
+    if np.median([curve.final for curve in full]) > (1 - MIN_FALL) * guess_loss:
+        return (
+            "the loss does not fall clearly below that of ignoring the inputs "
+            f"({guess_loss:.3g}), so the times will say little: check the label"
+        )
+    if all(curve.is_zero_by(SHORT_FRACTION, tolerance=3) for curve in full):
+        return "the loss is soon almost zero: check that no input gives away the label"
+    return ""
 
 
 def _train_seeds(train: Train, lr: float, length: float) -> list[LossCurve]:
@@ -211,7 +238,7 @@ def _choose_target(short: Sequence[LossCurve], full: Sequence[LossCurve]) -> flo
     early = min(curve.early for curve in full)
     # On a plateau the two limits conflict, and a reachable target matters more.
     hardest = min(short_loss, floor + FLOOR_MARGIN * fall)
-    target = max(min(attainable, early), hardest, floor + ZERO_FRACTION * fall)
+    target = max(min(attainable, early), hardest, floor + MIN_FLOOR_MARGIN * fall)
     decimals = 1 - math.floor(math.log10(target - floor))
     return round(target, decimals)
 

@@ -15,6 +15,8 @@ from dsgd_bench.config import networks, open_settings, read_study, sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.problems.base import extras_of
+from dsgd_bench.problems.datafiles.settings import is_regression
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
 from dsgd_bench.spec.trial import BudgetSpec, ShardsSpec, Study, Trial
@@ -88,6 +90,19 @@ class PilotRuns:
             return _read_curve(trial, merging.assemble(shards))
         with search_runs.launch(trial, self.machine, self.folder) as trace:
             return _read_curve(trial, trace)
+
+    def compute_guess_loss(self) -> float:
+        """Return the loss of predicting a data file's label without any input."""
+        problem = plan.build_problem(self.reference)
+        preprocessing = extras_of(problem).preprocessing
+        if is_regression(preprocessing):
+            is_standardized = preprocessing["target_scale"] != 1
+            return 1.0 if is_standardized else math.inf
+        if not preprocessing or problem.labels is None:
+            return math.inf
+        _, counts = np.unique(problem.labels, return_counts=True)
+        shares = counts / counts.sum()
+        return float(-shares @ np.log(shares))
 
     def estimate_seconds(self) -> float | None:
         """Return the duration of a typical pilot; None if it cannot be timed here."""

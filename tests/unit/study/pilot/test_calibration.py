@@ -188,6 +188,22 @@ def test_a_budget_that_shrinks_with_the_ranks_gets_a_warning(unit):
     assert ("is per rank" in lines[-1]) == (unit == "steps")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_class", [True, False])
+@pytest.mark.parametrize(("column", "message"), [(0, "zero"), (3, "does not fall")])
+def test_a_copied_or_random_label_is_named(is_class, column, message):
+    values = np.random.default_rng(0).normal(size=(4000, 4))
+    rows = (values > 0 if is_class else values)[:, [0, 1, 2, column]]
+    np.savetxt("mine.csv", rows, "%g", ",", header="a,b,c,price", comments="")
+    study, lines = read_study("sweep", ["problem.file=mine.csv"]), []
+    try:
+        calibrate(study, PilotSetup(Path("results"), announce=lines.append))
+    except ConfigError as error:
+        lines.append(str(error))
+    assert message in lines[-1]
+    assert "'price'" in lines[-1]
+
+
 def test_a_preview_runs_no_pilot(pilots, capsys):
     for command in ["plan"], ["simulate", "--dry-run"]:
         assert main([*command, "mine.toml"]) == 0

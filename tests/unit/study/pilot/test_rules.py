@@ -58,6 +58,14 @@ def test_a_problem_without_an_answer_is_rejected(train, lr, message):
         choose_open(train, lr)
 
 
+def test_a_steep_fall_of_an_unscaled_loss_is_not_zero():
+    def train(*arguments, **options):
+        curve = training(floor=1e-4, speed=200.0)(*arguments, **options)
+        return LossCurve(PROGRESS, 1e6 * curve.losses)
+
+    assert not choose_open(train).warning
+
+
 def test_only_an_open_budget_grows_for_a_hard_target():
     train = training(floor=0.0, target=math.exp(-6))  # met after 1.5 budgets
     grown = choose(train, None, has_target=True, has_budget=False)
