@@ -44,6 +44,7 @@ def test_the_large_size_resumes_on_emulated_gpus_after_a_requeue(slurm):
     changes = (
         *("problem.data=generated", "problem.samples=10", "problem.batch=2"),
         *("study.budget.epochs=3", "algorithm.kind=adpsgd", "slowdown.kind=none"),
+        *("measure.evaluate_every=1", "measure.stop_at_target=false"),
         "problem.recorded=false",  # CUDA graphs are not emulated
     )
     trap = slurm.write("trap", "")

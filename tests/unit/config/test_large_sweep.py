@@ -24,3 +24,11 @@ def test_dasgd_has_less_momentum_at_the_same_effective_rate():
         shared.lr / (1 - shared.momentum)
     )
     assert own.schedule.at == shared.schedule.at
+
+
+def test_all_reduce_has_the_rivals_of_the_default_sweep():
+    trials = read_study("sweep-large").trials
+    dropping = [t for t in trials if t.algorithm.settings.get("drop_stragglers")]
+    accumulating = [t for t in trials if t.compute.accumulation > 1]
+    assert {trial.ranks for trial in dropping} == {4, 8, 16}
+    assert {trial.slowdown.kind for trial in accumulating} == {"heavy-tailed"}
