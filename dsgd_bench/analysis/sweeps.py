@@ -50,8 +50,11 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
         trial = config.group.first.trial
         if not trial.target or config.is_control:
             continue
+        variants = trial.facts.variant_names if trial.facts else {}
         names = sorted(
-            item for item in trial.settings.items() if isinstance(item[1], str)
+            item
+            for item in trial.settings.items()
+            if isinstance(item[1], str) or item[0] in variants
         )
         rule = trial.factors.get("algorithm.rule")
         recovery = trial.factors.get(RECOVERY_KEY)
@@ -66,7 +69,7 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
 
 
 def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:
-    return sum(config.group.tuning is None for config in sweep) > 1
+    return len({config.name for config in sweep if config.group.tuning is None}) > 1
 
 
 def _compare(

@@ -3,6 +3,7 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
+A second call with the same FOLDER resumes.
 """
 
 import csv
@@ -19,45 +20,55 @@ from result_files import DATA, FIGURES, markdown, read_rows
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.report import read_report
+from dsgd_bench.report.answer.grid import LARGE_MESSAGES
 
 TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 
-SEEDS = {"run": 3, "simulate": 6}
+SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
 
-CONTROL = "independent"
+CONTROL = name_kind("independent")
 
 Record = dict[str, object]
 
 
-def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
-    """Return the time to target of each trial, and the duration of each command."""
-    elapsed = []
-    for seed in range(SEEDS[command]):
+def add_seed(command: str, results: Path, seed: int) -> float:
+    """Run the trials of one more seed, unless they have run; return their seconds."""
+    record = results / f"seconds-{seed}.txt"
+    if not record.exists():
         options = "--results", str(results), "--set", f"study.repeats={seed + 1}"
         started = time.monotonic()
         process = subprocess.run(
             ["dsgd-bench", command, "sweep", *options], check=False
         )
-        elapsed.append(time.monotonic() - started)
         if process.returncode != TARGET_MISSED:
             process.check_returncode()
+        record.write_text(str(time.monotonic() - started), encoding="utf-8")
+    return float(record.read_text(encoding="utf-8"))
 
+
+def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
+    """Return the time to target of each trial, and the duration of each command."""
+    elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
     report = read_report(results / "sweep")
     answer = "\n".join(report.format_body(80, is_full=False))
     (DATA / f"reference/sweep-{command}.txt").write_text(answer, encoding="utf-8")
-    runs = report.studies[0].rows
+    (study,) = report.studies
+    runs = study.rows
     times: list[Record] = [
         {
             "command": command,
-            "algorithm": run.trial.algorithm,
+            "row": config.name,
+            "algorithm": run.trial.label,
             "ranks": run.trial.ranks,
-            "slowdown": run.trial.slowdown,
+            "condition": column.condition,
             "seed": run.trial.seed,
             "seconds": f"{run.target.seconds or inf:.4g}",
             "steps": f"{run.target.steps or inf:.0f}",
         }
-        for run in runs
+        for column in study.columns
+        for config in column.verdict.configs
+        for run in config.group.rows
     ]
     durations: list[Record] = []
     for seed, seconds in enumerate(elapsed):
@@ -83,19 +94,22 @@ def write_records(name: str, records: list[Record]) -> None:
 
 
 def sweep_errors() -> str:
-    """Return the simulator's errors, between the medians over the measured seeds."""
-    cells: dict[tuple[str, str, str], dict[str, list[float]]] = {}
+    """Return the simulator's errors, between the medians over the seeds.
+
+    Large messages are left out, because the two commands send them at different rates.
+    """
+    cells: dict[tuple[str, ...], dict[str, list[float]]] = {}
     for row in read_rows(TIMES):
-        if row["algorithm"] != CONTROL and int(row["seed"]) < SEEDS["run"]:
+        if row["row"] != CONTROL and LARGE_MESSAGES not in row["condition"]:
             cell = cells.setdefault(
-                (row["algorithm"], row["ranks"], row["slowdown"]), {}
+                (row["row"], row["algorithm"], row["ranks"], row["condition"]), {}
             )
             cell.setdefault(row["command"], []).append(float(row["seconds"]))
     errors: dict[str, list[float]] = {"all": []}
-    for (kind, *_), cell in cells.items():
+    for (name, *_), cell in cells.items():
         error = 100 * (median(cell["simulate"]) / median(cell["run"]) - 1)
         errors["all"].append(error)
-        errors.setdefault(name_kind(kind), []).append(error)
+        errors.setdefault(name, []).append(error)
     rows = []
     for name, values in errors.items():
         typical, worst = median(map(abs, values)), max(values, key=abs)

@@ -786,7 +786,8 @@ def check_few_repeats(context: WarningContext) -> Iterator[str]:
 
 
 def _adapt_check(
-    check: Callable[[Any], Iterator[str]], part: Literal["configs", "rows"]
+    check: Callable[[Any], Iterator[str]],
+    part: Literal["configs", "best_forms", "rows"],
 ) -> Callable[[WarningContext], Iterator[str]]:
     """Return a check of one part of the context, keeping its docstring."""
     return wraps(check)(lambda context: check(getattr(context, part)))
@@ -818,9 +819,9 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "no-failure": _adapt_check(failures.check_no_failure, "configs"),
     "recovering": _adapt_check(failures.check_constant_recovery, "configs"),
     "one-policy": _adapt_check(failures.check_both_policies, "configs"),
-    "partly-tuned": _adapt_check(tuning.check_partly_tuned, "configs"),
+    "partly-tuned": _adapt_check(tuning.check_partly_tuned, "best_forms"),
     "unequal-tuning": _adapt_check(tuning.check_unequal_effort, "configs"),
-    "range-edge": _adapt_check(tuning.check_range_edges, "configs"),
+    "range-edge": _adapt_check(tuning.check_range_edges, "best_forms"),
     "shared-seeds": _adapt_check(tuning.check_shared_seeds, "configs"),
     "unscaled-rate": _adapt_check(tuning.check_unscaled_rate, "configs"),
     "mixed-provenance": check_mixed_provenance,
