@@ -1,10 +1,15 @@
 """Values of the benchmark's options, as users type them."""
 
 import argparse
+from pathlib import Path
 
 import pytest
 
-from dsgd_bench.cli.benchmark_options import add_benchmark_options
+from dsgd_bench.cli.benchmark_options import (
+    add_benchmark_options,
+    check_benchmark_options,
+)
+from dsgd_bench.study.loader import read_study
 
 
 def parse(*arguments):
@@ -41,3 +46,22 @@ def test_a_comma_that_may_be_part_of_a_number_is_rejected(text):
 def test_a_low_bandwidth_without_a_unit_gets_a_warning(text, capsys):
     parse("--bandwidth", text)
     assert (f"write {text}M" in capsys.readouterr().err) == text.isdigit()
+
+
+@pytest.mark.parametrize("compute", ["", 'compute = {mode = "emulated", seconds = 1}'])
+def test_any_study_takes_a_size_and_a_gradient_time(compute, tmp_path: Path):
+    path = tmp_path / "own.toml"
+    path.write_text(
+        "study = {ranks = 2, budget = {steps = 1}}\n"
+        f'problem.kind = "quadratic"\nalgorithm.kind = "sgp"\n{compute}'
+    )
+    parser = argparse.ArgumentParser()
+    parser.set_defaults(study=path, set=["problem.dimension=7"])
+    add_benchmark_options(parser)
+    arguments = parser.parse_args(["--parameters", "1M,2M", "--gradient-time", "5ms"])
+    check_benchmark_options(arguments)
+    trials = read_study(path, arguments.set).trials
+    assert {trial.compute.parameters for trial in trials} == {1_000_000, 2_000_000}
+    for trial in trials:
+        assert (trial.compute.seconds, trial.compute.update) == (0.005, "added")
+        assert trial.problem.settings["dimension"] == 7

@@ -17,6 +17,8 @@ from dsgd_bench.problems.pytorch.synthetic import SyntheticProblem
 from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.study import loader
+from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trial.accumulation import Accumulator
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.run import TrialRun
@@ -24,6 +26,7 @@ from dsgd_bench.trial.segments import Segment
 from dsgd_bench.trial.standard import omission
 from tests.integration.torch.ranks import gpus
 from tests.support.emulated_cuda import cupy_modules, driver, torch_cuda
+from tests.support.paths import ROOT
 from tests.support.workloads.image_folders import write_image_folder
 
 SMALL = "problem.shrink=32", "problem.batch=4", "study.budget.steps=2"
@@ -54,6 +57,9 @@ def run_trial(trial, **options):
     ):
         shared = Path(fabric.gather(folder)[0])
         assert TrialRun(trial, shared, "standard", "none", {}, **options)(fabric)
+        trace = open_trace(shared / "trace.h5")
+        fabric.barrier()
+        return trace
 
 
 def cached_bytes():
@@ -267,6 +273,26 @@ def no_batch_size_is_autotuned_on_the_clock():
     expected = set(expected_batch_sizes(trial, get_rank(), problems.make_for(trial)))
     assert len(expected) > 1
     assert set(tuned) == set(tuned_before) == expected
+
+
+def ballast_changes_no_loss():
+    workload = f"{ROOT}/configs/own/my_workload.py:make"
+    tables = {
+        "study": {"ranks": 2, "budget": {"steps": 3}},
+        "problem": {"kind": "torch", "workload": workload, "points": 200},
+        "algorithm": {"kind": "allreduce-bucketed"},
+        "compute": {"mode": "emulated", "seconds": 0.001, "device": "cuda"},
+    }
+    for changes in (
+        {"algorithm.communication_dtype": "bfloat16", "compute.accumulation": 2},
+        {"algorithm.kind": "sgp", "optimizer.kind": "adamw"},
+        {"study.ranks_per_worker": 2, "measure.evaluate_every": 0.5},
+    ):
+        study = loader.read_study(tables, changes | {"compute.parameters": [0, 5000]})
+        traces = [run_trial(trial) for trial in study.trials]
+        assert max(trace.model_bytes for trace in traces) == 20_000
+        first, second = (trace["loss_of_mean"][-1] for trace in traces)
+        assert first == pytest.approx(second, rel=1e-4)
 
 
 if __name__ == "__main__":
