@@ -8,11 +8,12 @@ A form never changes a setting that the study has written.
 """
 
 import math
+from collections.abc import Sequence
 
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
-from dsgd_bench.config import batch_scaling
+from dsgd_bench.config import batch_scaling, sweep
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec import communication, schema
@@ -88,6 +89,35 @@ def _overlap_and_halve(algorithm: Table, plain: Trial) -> Table:
     if not ALGORITHMS[kind].why_not_sixteen_bit(plain.algorithm.settings):
         form.setdefault(communication.KEY, "bfloat16")
     return form
+
+
+def choose_accumulations(tables: Table) -> bool:
+    """Return whether every algorithm's own accumulation comes from ``[forms]``."""
+    return FORMS in tables and not any(
+        ACCUMULATION in batch_scaling.flatten_own_batch(algorithm)
+        for algorithm in sweep.alternatives(tables["algorithm"])
+    )
+
+
+def keep_written_rate(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Return the trials with a written rate that does not grow with a form's batch."""
+    if not choose_accumulations(tables):
+        return list(trials)
+    written: set[str] = set()
+    for section in ("optimizer", "algorithm"):
+        for table in sweep.alternatives(tables.get(section, {})):
+            written.update(path[-1] for path, _ in sweep.leaves(table))
+    if "lr" not in written or "reference_batch" in written:
+        return list(trials)
+    kept = []
+    for trial in trials:
+        optimizer = trial.optimizer
+        if optimizer.scaling == "linear":  # "auto" never exceeds the rate
+            count = trial.algorithm.settings.get(ACCUMULATION, 1)
+            batch = optimizer.reference_batch * count
+            optimizer = structs.replace(optimizer, reference_batch=batch)
+        kept.append(structs.replace(trial, optimizer=optimizer))
+    return kept
 
 
 def with_grown_budget(trial: Trial, options: FormsSpec | None) -> Trial:

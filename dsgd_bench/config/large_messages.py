@@ -89,11 +89,8 @@ def derive_table(
 
 def keep_best_accumulation(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Keep one accumulation of each algorithm in the condition, if links are known."""
-    if not (read_options(tables) and forms.FORMS in tables):
+    if not (read_options(tables) and forms.choose_accumulations(tables)):
         return list(trials)
-    for algorithm in sweep.alternatives(tables["algorithm"]):
-        if "compute" in algorithm or ACCUMULATION in algorithm:
-            return list(trials)  # the study has chosen accumulations itself
     rivals = defaultdict(list)
     for trial in trials:
         if trial.compute.parameters and search_fit.find_transfer_ratio(trial):
@@ -114,9 +111,14 @@ def _identify_row(trial: Trial) -> str:
     if settings.pop(ACCUMULATION, None):
         compute = structs.replace(compute, accumulation=1)
     algorithm = structs.replace(trial.algorithm, settings=settings)
+    optimizer = structs.replace(trial.optimizer, reference_batch=0)
     return trial_id(
         structs.replace(
-            trial, algorithm=algorithm, compute=compute, budget=BudgetSpec()
+            trial,
+            algorithm=algorithm,
+            optimizer=optimizer,
+            compute=compute,
+            budget=BudgetSpec(),
         )
     )
 

@@ -168,17 +168,15 @@ def _check_gradient_counts(context: _CheckContext) -> Iterator[CheckResult]:
     if context.trial.is_user_loop:  # a step may be completed without a gradient
         return
     expected = np.where(context.is_worker, context.trace["steps_done"] * batch, 0.0)
+    rounding = 0.0
     if context.trial.algorithm.settings.get("drop_stragglers"):  # whole, equal shares
-        multiple = (
-            max(1, np.count_nonzero(samples)) * context.trial.compute.accumulation
-        )
-        expected[0] -= expected.sum() % multiple
+        rounding = (len(samples) - 1) * context.trial.compute.accumulation
     errors = samples - expected
     errors = np.abs(errors.sum() if context.algorithm.balances else errors)
     yield check_at_most(
         "every gradient counted",
         errors.max(),
-        0.0,
+        rounding,
         "samples",
         f"a worker processes {batch} samples per step, and a server processes none",
     )

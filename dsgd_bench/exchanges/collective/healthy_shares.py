@@ -1,16 +1,21 @@
 """The division of the samples among the workers that are not stragglers.
 
-The h healthy workers take equal shares, so that none waits for another. If h does not
-divide the global batch B, the share alternates between the two integers next to B / h,
-and the global batch is B on average.
+The h healthy workers divide each global batch B, so that the run takes all-reduce's
+steps and differs from it only in time. If shares that differ by one sample would leave
+workers waiting for long, all take the same share instead. It then alternates between
+the two integers next to B / h, and the global batch is B on average.
 """
 
+import math
 from collections.abc import Callable, Collection
 
 import numpy as np
 from numpy.typing import NDArray
 
 Indices = NDArray[np.intp]
+
+MAX_IMBALANCE = 1.1
+"""Largest share, over the mean share, up to which the global batches are kept."""
 
 
 class HealthyShare:
@@ -28,12 +33,15 @@ class HealthyShare:
         self._place = rank - sum(straggler < rank for straggler in stragglers)
         self._is_straggler = rank in stragglers
         self._total, self._accumulation = workers * batch, accumulation
+        mean_share = self._total / self._healthy
+        self._keeps_batches = math.ceil(mean_share) <= MAX_IMBALANCE * mean_share
 
     def count(self, step: int) -> int:
         """Return the samples in each micro-batch of a step."""
         if self._is_straggler:
             return 0
-        return self._count_before(step + 1) - self._count_before(step)
+        turn = self._place if self._keeps_batches else step
+        return self._count_before(turn + 1) - self._count_before(turn)
 
     def select(
         self, global_batch: Callable[[int], Indices], micro_batch: int
@@ -41,6 +49,8 @@ class HealthyShare:
         """Return the samples of a micro-batch, which may span two global batches."""
         step, part = divmod(micro_batch, self._accumulation)
         count = self.count(step)
+        if self._keeps_batches:
+            return global_batch(micro_batch)[self._count_before(self._place) :][:count]
         taken = self._accumulation * self._count_before(step) + part * count
         number, start = divmod(taken * self._healthy + self._place * count, self._total)
         indices = global_batch(number)[start : start + count]
@@ -48,5 +58,5 @@ class HealthyShare:
             return np.concatenate([indices, global_batch(number + 1)[:missing]])
         return indices
 
-    def _count_before(self, step: int) -> int:
-        return step * self._total // self._healthy
+    def _count_before(self, turn: int) -> int:
+        return turn * self._total // self._healthy

@@ -56,6 +56,14 @@ def test_written_values_stand(key):
     assert not any("communication_dtype" in t.algorithm.settings for t in trials)
 
 
+def test_a_written_rate_does_not_grow_with_the_accumulation():
+    study = read_study(STUDY, {"study.reference_ranks": 4, "optimizer.lr": 0.25})
+    assert {t.optimizer.scaled_lr(4 * t.step_batch) for t in list_large(study)} == {
+        0.25
+    }
+    assert len(list_large(with_simulated_network(study))) == 2
+
+
 def test_only_all_reduce_accumulates_against_random_delays():
     changes = {"slowdown": {"kind": "heavy-tailed", "factor": 2}, "study.ranks": 3}
     trials = read_study(STUDY, changes | {"forms.grow_budget": True}).trials

@@ -9,7 +9,7 @@ from dsgd_bench.exchanges.collective.healthy_shares import HealthyShare
 
 @pytest.mark.parametrize("accumulation", [1, 3])
 @pytest.mark.parametrize(
-    ("workers", "slow"), [(1, []), (2, [0]), (5, [1, 4]), (8, [0])]
+    ("workers", "slow"), [(1, []), (2, [0]), (4, [2]), (16, [0]), (5, [1, 4]), (8, [0])]
 )
 def test_the_healthy_workers_take_every_sample_once(workers, slow, accumulation):
     total, steps = 4 * workers, workers - len(slow)
@@ -19,7 +19,7 @@ def test_the_healthy_workers_take_every_sample_once(workers, slow, accumulation)
     for number in range(steps * accumulation):
         parts = [share.select(batches.__getitem__, number) for share in shares]
         assert [rank for rank, part in enumerate(parts) if not len(part)] == slow
-        assert len({len(part) for part in parts} - {0}) == 1
+        assert max(map(len, parts)) <= 1.1 * sum(map(len, parts)) / steps
         taken += parts
     assert np.array_equal(np.concatenate(taken), batches[:-1].ravel())
 
