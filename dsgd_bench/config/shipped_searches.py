@@ -158,7 +158,7 @@ def _with_search(trial: Trial) -> Trial:
         steps=search.gradients,
         first_seed=search_table.FIRST_SEED,
         seeds=search.seeds,
-        at_edge=(LR,) if search.at_edge else (),
+        at_edge=(LR,) if search.at_edge and search.epochs < math.inf else (),
         compared=False,
         crossing="sustained",
         spread=_estimate_spread(search),
