@@ -83,7 +83,7 @@ def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study 
         row
         for reported in report.read_report(outcome.folder).studies
         if reported.folder == outcome.folder and reported.simulated == simulated
-        for row in reported.rows
+        for row in reported.selected.rows
     ]
     summaries = compare_configs(group_runs(_requested_rows(rows, study.trials)))
     trials = tuple(additional_trials(study.trials, summaries, max_repeats))

@@ -190,7 +190,9 @@ def _plans(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]
         leading = (failures.FIGURE,) if has_lead else SWEEP_FIGURES
         study_kinds, case_kinds = _choose_kinds(study)
         for kind in study_kinds:
-            for plan in kind.plan(study, folder, file_stem(study.name), study.name):
+            # Sizes with other settings would pass for a speedup.
+            shown = study.selected if kind is node_scaling.FIGURE else study
+            for plan in kind.plan(shown, folder, file_stem(study.name), study.name):
                 leads = kind in (*leading, *BENCHMARK_FIGURES)
                 has_lead |= leads
                 yield plan._replace(leads_study=study.name) if leads else plan

@@ -37,7 +37,7 @@ def test_stopped_trial_resumes_from_its_checkpoint(dsgd_bench, kind):
     output, errors = running.communicate(timeout=TIMEOUT_SECONDS)
     assert running.returncode == 75, errors
     assert "run the same command again" in output
-    (folder,) = results.iterdir()
+    (folder,) = results.glob("*/")
     assert (folder / STOPPED).exists()
     assert not (folder / READY).exists()
     rejected = dsgd_bench("run", study, **{stopping.STOP_VARIABLE: str(stop)})

@@ -130,7 +130,7 @@ def test_load_rejects_folders_without_results(tmp_path, results):
     for name in ("empty", "foreign", "half"):
         (tmp_path / name).mkdir()
     (tmp_path / "foreign" / "data.csv").write_text("1,2")
-    [trial] = (tmp_path / "results" / "study").iterdir()
+    [trial] = (tmp_path / "results" / "study").glob("*/")
     half = tmp_path / "half" / trial.name
     half.mkdir()
     (half / "job.json").write_bytes((trial / "job.json").read_bytes())

@@ -45,7 +45,8 @@ def on_grid(seconds, gap):
 def run_sequentially(monkeypatch):
     """Return the loop of ``--until-significant``, with results kept in memory."""
     rows = []
-    studies = [SimpleNamespace(folder=FOLDER, simulated=False, rows=rows)]
+    selected = SimpleNamespace(rows=rows)
+    studies = [SimpleNamespace(folder=FOLDER, simulated=False, selected=selected)]
     monkeypatch.setattr(
         report, "read_report", lambda _: SimpleNamespace(studies=studies)
     )
