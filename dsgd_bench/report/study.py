@@ -75,7 +75,7 @@ class StudyReport:
     selection : StudyReport or None
         The report of the latest settings, if the folder has other trials too.
     requested : frozenset of str
-        Ids of the trials of the command that has just run; empty for stored results.
+        For programs of 0.8.0; `selected` has the trials of the latest command.
     """
 
     name: str
