@@ -37,7 +37,7 @@ FAST_MEGABITS, SLOW_MEGABITS = 800, 40
 """Rates at which a float32 model takes about 0.1 and 2 gradient times."""
 
 SWEEP_OPTIONS = (
-    *("--parameters", "30K", "--gradient-time", "12ms"),
+    *("--parameters", "20K", "--gradient-time", "8ms"),
     *("--set=slowdown.kind=none", "--set=forms.accumulation=[1,2]"),
 )
 
