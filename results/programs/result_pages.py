@@ -31,6 +31,7 @@ import failures
 import link_rates
 import papers
 import planted_faults
+import reduced_sweep
 import sample_factors
 import slow_links
 import speed
@@ -54,6 +55,7 @@ TABLES = [
         failures,
         papers,
         planted_faults,
+        reduced_sweep,
         sample_factors,
         slow_links,
         standard_results,
