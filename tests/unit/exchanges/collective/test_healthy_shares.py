@@ -41,4 +41,4 @@ def test_a_step_takes_as_long_as_on_the_healthy_workers(tmp_path):
     }
     results = simulate(study, results=tmp_path, jobs=1, progress=False)
     assert list(results.trials["time_per_step"]) == pytest.approx([0.4] * 2, rel=0.07)
-    assert dispatch.main(["verify", str(tmp_path / "study")]) == 0
+    assert dispatch.main(["report", str(tmp_path / "study")]) == 0
