@@ -42,8 +42,8 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     estimate_difference,
 )
-from dsgd_bench.config import search_fit
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rivals import search_fit
 from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 

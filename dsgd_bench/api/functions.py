@@ -15,15 +15,9 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
-from dsgd_bench.config import (
-    env_sweep,
-    groups,
-    networks,
-    nodes,
-    one_host,
-    report_settings,
-)
+from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
 from dsgd_bench.config.inputs import with_inputs
+from dsgd_bench.config.rivals import one_host
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment

@@ -84,7 +84,8 @@ def read_named_study(
     otherwise those of the simulated network, the batch job or the machine file.
     A pilot chooses the settings that the study leaves open.
     """
-    from dsgd_bench.config import networks, one_host, open_settings
+    from dsgd_bench.config import networks, open_settings
+    from dsgd_bench.config.rivals import one_host
     from dsgd_bench.config.standard import benchmark_targets
     from dsgd_bench.study import allocation, loader, message_fit
 

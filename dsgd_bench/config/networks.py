@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from dsgd_bench.config import from_dict, groups, large_messages, nodes, shipped_searches
+from dsgd_bench.config import from_dict, groups, nodes
+from dsgd_bench.config.rivals import large_messages, shipped_searches
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
 from dsgd_bench.config.validation.checks import check_trial

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import search_table, shipped, shipped_searches, tuned
+from dsgd_bench.config import shipped, tuned
+from dsgd_bench.config.rivals import search_table, shipped_searches
 from dsgd_bench.config.sweep import KeyPath, Table, alternatives, leaves
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment

@@ -158,7 +158,7 @@ class SearchRecord(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     spread : float or None
         Standard deviation of the logarithm of the time to target between seeds.
     transfer_ratio : float or None
-        The search's ratio of transfer to gradient time (`config.search_fit`); None if
+        The search's ratio of a message's transfer time to the gradient time; None if
         it is unknown, or cannot change the best settings.
     global_batch : int
         The search's samples per step of all workers; 0 if they are the trial's.

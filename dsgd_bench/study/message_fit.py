@@ -1,6 +1,7 @@
 """Removal of the condition with large messages for a model that is larger itself."""
 
-from dsgd_bench.config import large_messages, read_study, reused_searches
+from dsgd_bench.config import read_study, reused_searches
+from dsgd_bench.config.rivals import large_messages
 from dsgd_bench.spec.trial import Study
 
 NOTE = (

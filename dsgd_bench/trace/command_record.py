@@ -14,8 +14,9 @@ import msgspec
 from msgspec import Struct, structs
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import exclusions, forms, large_messages
+from dsgd_bench.config import exclusions
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rivals import forms, large_messages
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Study, Trial

@@ -28,8 +28,9 @@ from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.ties import SPREAD_FACTOR
 from dsgd_bench.arrays import Array
-from dsgd_bench.config import naming, networks, read_study, search_table
+from dsgd_bench.config import naming, networks, read_study
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rivals import search_table
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,

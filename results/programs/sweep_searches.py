@@ -24,8 +24,8 @@ from msgspec import structs
 from stacked_runs import Curves, Run, train
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.config import search_table
-from dsgd_bench.config.search_table import FIRST_SEED, Search
+from dsgd_bench.config.rivals import search_table
+from dsgd_bench.config.rivals.search_table import FIRST_SEED, Search
 from dsgd_bench.config.study import read_study
 from dsgd_bench.spec.trial import Trial
 

@@ -8,15 +8,8 @@ from typing import Any
 import msgspec
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import (
-    exclusions,
-    identity,
-    large_messages,
-    sweep,
-    table_files,
-    to_toml,
-    tuned,
-)
+from dsgd_bench.config import exclusions, identity, sweep, table_files, to_toml, tuned
+from dsgd_bench.config.rivals import large_messages
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.tuned import CHECKSUM
 from dsgd_bench.io import user_text

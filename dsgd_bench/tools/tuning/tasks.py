@@ -9,9 +9,10 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
-from dsgd_bench.config import naming, shipped_searches, sweep
+from dsgd_bench.config import naming, sweep
 from dsgd_bench.config.failures import undisturbed
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rivals import shipped_searches
 from dsgd_bench.config.tuned import with_settings
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.search_space import Range

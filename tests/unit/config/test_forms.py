@@ -4,9 +4,10 @@ import tomllib
 
 import pytest
 
-from dsgd_bench.config import one_host, open_settings, read_study
+from dsgd_bench.config import open_settings, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
+from dsgd_bench.config.rivals import one_host
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.tuning import TuneSpec

@@ -5,8 +5,9 @@ import tomllib
 import pytest
 
 from dsgd_bench import simulate, tune
-from dsgd_bench.config import read_study, search_fit, shipped, sweep
+from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.networks import with_simulated_network
+from dsgd_bench.config.rivals import search_fit
 
 CURRENT = tomllib.loads(shipped.study_file("sweep").read_text())
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config import large_messages
+from dsgd_bench.config.rivals import large_messages
 from dsgd_bench.config.study import read_study
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine

@@ -9,8 +9,9 @@ from collections.abc import Sequence
 
 from msgspec import structs
 
-from dsgd_bench.config import forms, identity, search_fit, search_table, sweep, tuned
-from dsgd_bench.config.search_table import Search
+from dsgd_bench.config import identity, sweep, tuned
+from dsgd_bench.config.rivals import forms, search_fit, search_table
+from dsgd_bench.config.rivals.search_table import Search
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS

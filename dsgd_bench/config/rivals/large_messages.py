@@ -8,8 +8,9 @@ from functools import partial
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import forms, search_fit, shipped_searches, sweep
+from dsgd_bench.config import sweep
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rivals import forms, search_fit, shipped_searches
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.forms import LargeMessagesSpec

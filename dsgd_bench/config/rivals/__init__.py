@@ -1,0 +1,1 @@
+"""The rivals of a sweep: their forms, large messages, and searched settings."""
