@@ -10,6 +10,7 @@ from dsgd_bench.report.answer.grid import Column, choose_headline
 from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.conditions import MAX_LISTED
 from dsgd_bench.report.tables import goodput, throughput, winners
+from dsgd_bench.report.tables.table import TableSection
 
 MAX_RANKING_ROWS = 20
 """Number of configurations that a short report lists in addition to its sections."""
@@ -78,6 +79,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
     return Overview(
         lead=lead.write_lead(headline, columns),
         answer_tables=(times,),
+        tables=(TableSection("", times, ()),),
         notes=tuple(note for note in brief + details if note.text),
         brief_notes=sum(bool(note.text) for note in brief),
         caveats=tuple(_list_doubts(columns)) if len(columns) > 1 else (),

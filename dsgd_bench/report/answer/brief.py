@@ -120,8 +120,6 @@ def format_opening(study: StudyReport, overview: Overview, width: int) -> list[s
     if overview.lead:
         parts += [*answer_text.format_answer(overview, width), ""]
     parts += [wrap_paragraph(study.heading, width), ""]
-    for section in overview.tables:
-        parts += _format_section(section, width)
     if overview.sentences:
         parts += [*(wrap_paragraph(text, width) for text in overview.sentences), ""]
     for section in overview.sections:

@@ -28,7 +28,7 @@ class Overview:
     lead, answer_tables, notes
         The answer in plain words. A short report adds only the caveats to it.
     tables : tuple of TableSection
-        The tables that give the answer; the first one has an empty title.
+        For programs: the table of a grid, with an empty title.
     sentences : tuple of str
         The verdict of a study with a single condition, and other findings.
     sections : tuple of TableSection

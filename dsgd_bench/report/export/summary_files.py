@@ -112,7 +112,6 @@ def _markdown_opening(study: StudyReport) -> list[str]:
             safe(study.heading),
             safe(study.control_warning) if overview.has_grid else "",
         ]
-    parts += [part for each in overview.tables for part in _markdown_section(each)]
     parts += map(safe, overview.sentences)
     parts += [part for each in overview.sections for part in _markdown_section(each)]
     warnings = [c.text for c in study.warnings if c.kind != verdict.NO_COMMUNICATION]
