@@ -26,6 +26,7 @@ from dsgd_bench.report.export.metrics import (
     SUSTAINED_TIME,
     TARGET_RESOLUTION,
 )
+from dsgd_bench.report.export.plain_rows import list_plain_rows
 
 SENTINEL = "DSGD_BENCH_RESULT"
 
@@ -84,6 +85,8 @@ def fom_lines(
         for former in use_former[spelling]
         for rules in (True, False)
     ]
+    if spelling != "former" and (plain := list_plain_rows(rows)):
+        spellings.append(spellings[0] | trial_names(plain))
     for row in completed:
         key = row.trial.study, row.trial.id
         for label in dict.fromkeys(spelled[key] for spelled in spellings):
