@@ -227,6 +227,11 @@ class TorchProblem(ProblemExtras):
             evaluation_batch=EVALUATION_SAMPLES,
         )
 
+    @property
+    def has_buffers(self) -> bool:
+        """Whether the module has buffers, such as the statistics of its batches."""
+        return next(self._module.buffers(), None) is not None
+
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
         self._release_vectors()  # every phase of a trial begins here

@@ -41,6 +41,9 @@ KEPT_KEYS = {
 BATCHED_PROBLEMS = ("mlp", "softmax", "logistic")
 """Problems for which one large batch equals the mean of the workers' batches."""
 
+MAX_TORCH_BATCH, MAX_TORCH_PARAMETERS = 128, 1_000_000
+"""Sizes up to which a PyTorch model is assumed to have memory for the global batch."""
+
 
 def list_references(study: Study) -> list[Trial]:
     """Return all-reduce on the reference size, for each problem and optimizer."""
@@ -123,7 +126,7 @@ class PilotRuns:
         )
         problem = structs.replace(reference.problem, shards=ShardsSpec())
         compute = reference.compute
-        if problem.kind in BATCHED_PROBLEMS and not problem.settings.get("batch_norm"):
+        if _takes_global_batch(reference):
             problem = structs.replace(problem, batch=problem.batch * workers)
         else:
             micro_batches = compute.accumulation * workers
@@ -146,6 +149,17 @@ class PilotRuns:
         compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
         network = networks.network_for(trial, None, 1)
         return structs.replace(trial, compute=compute, network=network)
+
+
+def _takes_global_batch(trial: Trial) -> bool:
+    """Return whether one pass can replace the workers' passes, which saves time."""
+    spec = trial.problem
+    if spec.kind != "torch":
+        return spec.kind in BATCHED_PROBLEMS and not spec.settings.get("batch_norm")
+    if trial.compute.device != "cpu" or spec.batch * trial.ranks > MAX_TORCH_BATCH:
+        return False
+    problem: Any = plan.build_problem(trial)
+    return problem.dimension <= MAX_TORCH_PARAMETERS and not problem.has_buffers
 
 
 @np.errstate(all="ignore")  # divergence is a valid result
