@@ -38,6 +38,7 @@ TRACE_FORMATS = {
     "d02bd815": 11,
     "trace-12": 12,
     "f86e01b3": 12,
+    "trace-13": 13,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -75,6 +76,7 @@ OTHER_FORMATS = {
         1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl"),
         2: ("formats-0.5.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         3: ("formats-0.6.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
+        4: ("snapshot-4", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json")},
