@@ -42,7 +42,7 @@ def find_tie(
         error = _estimate_standard_error(winner, other)
         if error and log(ratio) <= SPREAD_FACTOR * error:
             return Tie.SEEDS
-    is_reversible = ratio < UNTUNED_RATIO and _could_gain(other, winner, configs)
+    is_reversible = ratio < UNTUNED_RATIO and _could_gain(other, configs)
     return Tie.UNTUNED if is_reversible else None
 
 
@@ -55,15 +55,10 @@ def _estimate_standard_error(*pair: ConfigSummary) -> float:
     return hypot(*errors)
 
 
-def _could_gain(
-    loser: ConfigSummary, winner: ConfigSummary, configs: Sequence[ConfigSummary]
-) -> bool:
-    """Return whether a search of the rates could help `loser` more than `winner`."""
+def _could_gain(loser: ConfigSummary, configs: Sequence[ConfigSummary]) -> bool:
+    """Return whether an algorithm ran to a target at a single, untuned rate."""
     trial = loser.trial
     if loser.group.tuning or not trial.target:
         return False
-    are_all_reduce = trial.is_all_reduce and winner.trial.is_all_reduce
-    if are_all_reduce and trial.accumulation == winner.trial.accumulation:
-        return False  # they take the same steps
     namesakes = [config for config in configs if config.trial.label == trial.label]
     return len({config.trial.factors.get("optimizer.lr") for config in namesakes}) == 1

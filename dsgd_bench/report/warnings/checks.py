@@ -304,6 +304,7 @@ def check_balanced_baseline(context: WarningContext) -> Iterator[str]:
         for result in context.verdicts
         if result.winner
         and not result.doubts
+        and not any(config.trial.is_all_reduce for config in result.tied)
         and len(result.configs) > 1
         and _lacks_balancing(result.configs)
     ]
