@@ -298,7 +298,7 @@ def _print_overview(submission: Submission, plan: submit.SubmissionPlan) -> None
         printing.print_line(
             f"not submitted: {plan.skipped_summary}"
             if plan.skipped_summary
-            else "the jobs cover the whole study"
+            else "every trial of the study is in a job"
         )
     else:
         printing.print_line(f"nothing to submit: {plan.skipped_summary}")

@@ -25,8 +25,9 @@ def rules(trial: Trial) -> Iterator[tuple[object, str]]:
     yield (
         _compresses(trial),
         "compute.parameters (--parameters) pads the model with zeros, which would "
-        f"falsify the compression of {trial.algorithm.kind}: remove one of them, or "
-        'send 16 bits with algorithm.communication_dtype = "bfloat16"',
+        f"falsify the compression of {trial.algorithm.kind}: remove one of them. "
+        "An algorithm without compression can send 16 bits with "
+        'algorithm.communication_dtype = "bfloat16"',
     )
     yield (
         trial.network and trial.network.wire_bytes,

@@ -49,7 +49,7 @@ def find_unresolved(
 
 def _share_condition(first: TrialInfo, second: TrialInfo) -> bool:
     """Return whether two trials differ only in settings that belong to an algorithm."""
-    own = (*LABEL_PREFIXES, labels.BUDGET_PREFIX)
+    own: tuple[str, ...] = (*LABEL_PREFIXES, labels.BUDGET_PREFIX)
     own += list_replaced_keys(first.factors) + list_replaced_keys(second.factors)
     # Some settings, such as the links, are known only once a trial has run.
     keys = (first.factors.keys() & second.factors.keys()) | {labels.PARAMETERS_KEY}

@@ -452,6 +452,8 @@ def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
         subject += " without failed trials"
     if any(config.is_control and config.group.reached for config in configs):
         subject = f"Apart from the control, {subject.lower()}"
+    if len(configs) == 1 and not best.group.reached:
+        return f"Only {best_name} ran, and it misses the target{NO_WINNER}."
     if reached := best.group.reached:
         return (
             f"{subject} reaches the target in most runs{NO_WINNER};"

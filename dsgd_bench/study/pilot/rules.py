@@ -207,7 +207,7 @@ def _search_rate(train: Train) -> float:
 
 def _stabilize(train: Train, short_lr: float) -> float:
     """Return the highest lower rate that a single worker and full runs tolerate."""
-    rates = [short_lr / 2**move for move in range(1, MAX_MOVES + 1)]
+    rates = [short_lr / 2.0**move for move in range(1, MAX_MOVES + 1)]
     for lr in rates:
         if not _suits_one_worker(train, lr, short_lr):
             continue

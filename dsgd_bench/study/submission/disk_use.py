@@ -1,6 +1,6 @@
 """Estimated disk space of a trial's results and checkpoints."""
 
-from dsgd_bench.study.plan import RECORD_BYTES, TrialCost
+from dsgd_bench.study.plan import RECORD_BYTES, TrialCost, build_problem
 from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
 
 TRIAL_BYTES = 200 * 2**10
@@ -16,7 +16,7 @@ def estimate_result_bytes(cost: TrialCost) -> float | None:
         return None
     step_bytes = RECORD_BYTES * cost.max_steps * cost.trial.ranks
     models = SAVED_MODELS if cost.trial.measure.save_models else 0
-    return TRIAL_BYTES + step_bytes + models * cost.model_bytes
+    return TRIAL_BYTES + step_bytes + models * _trained_bytes(cost)
 
 
 def estimate_checkpoint_bytes(cost: TrialCost) -> float:
@@ -27,5 +27,14 @@ def estimate_checkpoint_bytes(cost: TrialCost) -> float:
     demand = memory_demand(trial)  # with pauses, it counts the state twice
     state = demand.vectors / 2 if trial.pauses else demand.vectors
     snapshots = cost.snapshots.kept if cost.snapshots else 0
-    vectors = trial.ranks * (state + snapshots) + demand.server_vectors
-    return 2 * vectors * cost.model_bytes
+    vectors = trial.ranks * state + demand.server_vectors
+    snapshot_bytes = trial.ranks * snapshots * _trained_bytes(cost)
+    return 2 * (vectors * cost.model_bytes + snapshot_bytes)
+
+
+def _trained_bytes(cost: TrialCost) -> int:
+    """Return the size of a snapshot or a saved model, which have no ballast."""
+    if not cost.trial.compute.parameters:
+        return cost.model_bytes
+    problem = build_problem(cost.trial)
+    return problem.dimension * problem.dtype.itemsize

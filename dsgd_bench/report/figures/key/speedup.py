@@ -94,7 +94,8 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
             sizes,
             linear,
             label="linear speedup",
-            **GUIDE_STYLE | {"linestyle": (0, (1, 0.6))},
+            dashes=(1, 0.6),
+            **GUIDE_STYLE,
         )
         for own_cells in grid.split_algorithms(panel).values():
             _plot_algorithm(axes, own_cells, baseline, lines)
