@@ -9,6 +9,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import StudyReport
@@ -33,9 +34,7 @@ const comparison = (page) => [...page.querySelectorAll("th")].find(
 """
 
 UNFOLD = """
-for (const part of [".winners", ".folded"]) {
-  page.querySelector(`${part} > summary`)?.click();
-}
+page.querySelector(".folded > summary")?.click();
 """
 
 FOLLOW = """
@@ -88,13 +87,8 @@ const unclipped = (element) => {
   return text.width > 0 && text.left >= frame.left
     && text.right <= Math.min(frame.right, view.innerWidth) && element.textContent;
 };
-const winners = () => {
-  const table = page.querySelector(".verdicts table:not(.times)");
-  const column = [...table.tHead.rows[0].cells].findIndex(
-    (head) => head.textContent.trim() === "winner");
-  return [...table.tBodies[0].rows].map((row) => [
-    unclipped(row.cells[column]), row.cells[column + 1].textContent]);
-};
+const winners = () => [...page.querySelectorAll(".times td.fastest")].map(
+  (cell) => [unclipped(cell.parentElement.cells[0]), cell.textContent]);
 const leaders = () => [...page.querySelectorAll(
   "tr[data-badge=fastest], tr[data-badge=tied]"
 )].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
@@ -302,13 +296,13 @@ def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width)
           image.getBoundingClientRect().width / points, image.alt];""",
         width,
     )
-    assert len(winners) == len(FACTORS)
+    assert len(winners) == len(leaders)
     assert all(name for name, _ in winners)
     assert len(leaders) >= len(FACTORS)
     assert all(name and time for name, time in leaders)
     name, time = leaders[0]
-    assert winners[0][0].startswith(name)
-    assert winners[0][1] == time.split()[0]
+    marked = [float(x.rstrip("*")) for row, x in winners if row == name_label(name)]
+    assert pytest.approx(float(time.split()[0]), abs=0.006) in marked
     assert tops == sorted(tops)
     assert tops[0] < 200
     assert "average model's loss" in caption
@@ -343,7 +337,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         "long.html",
     )
     assert needed <= 390
-    assert [name for name, _ in winners] == [v.winner.algorithm for v in study.verdicts]
+    assert [name for name, _ in winners] == [v.winner.name for v in study.verdicts]
     assert bool(study.control_warning) == bool(target)
     assert first == (study.control_warning or study.name)
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):

@@ -352,7 +352,8 @@ def test_simulated_targets_on_the_validation_loss_and_the_metric(source, tmp_pat
         study = tables({"workload": f"{source}:make", "sign": sign}, target=target)
         study["study"]["ranks"] = 4
         builds.clear()
-        dsgd_bench.simulate(study, results=tmp_path / str(number))
+        # The progress display builds the model once more, to estimate the duration.
+        dsgd_bench.simulate(study, results=tmp_path / str(number), progress=False)
         assert 0 < len(builds) < 4
         trace = only_trace(tmp_path / str(number))
         run = summarize(trace)

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.verification.results import CheckResult
 from dsgd_bench.api.results import Results
 from dsgd_bench.cli import dispatch
@@ -147,7 +148,7 @@ def test_every_failed_trial_is_named(tmp_path):
         (trial / trial_folder.TRACE).unlink()
         (trial / trial_folder.ERROR).write_text("rank 1 was killed")
     text = read_report(tmp_path).brief()
-    assert all(f"! {kind}: 1 of 1 runs crashed" in text for kind in kinds)
+    assert all(f"! {name_kind(kind)}: 1 of 1 runs crashed" in text for kind in kinds)
 
 
 def test_failed_verification_is_printed(tmp_path, monkeypatch):
