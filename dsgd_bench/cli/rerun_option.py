@@ -5,6 +5,7 @@ import os
 import shlex
 from typing import TYPE_CHECKING
 
+from dsgd_bench.batch import slurm
 from dsgd_bench.host import environment
 
 if TYPE_CHECKING:
@@ -55,6 +56,6 @@ def format_command_line(arguments: argparse.Namespace) -> str:
         *(word for word in arguments.command_words if word not in omitted),
     ]
     if environment.is_rank() and (ranks := environment.launcher_world_size()):
-        is_srun = os.environ.get("SLURM_STEP_NUM_TASKS") == str(ranks)
+        is_srun = os.environ.get(slurm.VARIABLES.tasks) == str(ranks)
         words = ["srun" if is_srun else "mpiexec", "-n", str(ranks), *words]
     return shlex.join(words)

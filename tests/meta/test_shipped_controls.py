@@ -170,7 +170,7 @@ def test_a_winner_that_never_communicates_gets_a_warning(every, warned, tmp_path
     }
     found = db.simulate(study, results=tmp_path, progress=False)
     texts = [str(each) for each in found.warnings]
-    assert any("localsgd" in t and "never communicate" in t for t in texts) == warned
+    assert any("Local SGD" in t and "never communicate" in t for t in texts) == warned
 
 
 @pytest.mark.exhaustive

@@ -69,5 +69,5 @@ class Search(Struct, frozen=True):
 @cache
 def read_searches() -> tuple[Search, ...]:
     """Return the rows of the table."""
-    rows = csv.DictReader(PATH.read_text().splitlines())
+    rows = csv.DictReader(PATH.read_text(encoding="utf-8").splitlines())
     return tuple(msgspec.convert(row, Search, strict=False) for row in rows)

@@ -6,7 +6,7 @@ from dsgd_bench import problems
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 
-pytest.importorskip("torch")
+pytest.importorskip("torch", reason="PyTorch is an extra")
 
 CODE = """
 import copy

@@ -27,7 +27,7 @@ algorithm = { kind = ["allreduce", "adpsgd"] }
 
 CORRECTIONS = {
     "measure.target.loss": 1.8,
-    "problem.dimension": 5,
+    "problem.dimension": 7,
     "problem.batch": 16,
     "compute.seconds": 0.01,
     "optimizer.lr": 0.15,
@@ -64,7 +64,7 @@ def read_answer(folder):
     plans = registry.plan_figures(report.studies, Path())
     points = {x.kind: records_to_csv(x.records()) for x in plans if x.path in paths}
     assert "convergence" in points
-    return [line for line in lines if "answer leaves out" not in line], points
+    return [line for line in lines if line and "answer leaves out" not in line], points
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -169,7 +169,8 @@ def test_groups_fit_the_nodes_of_a_preset(profile, size, per_node):
 def test_plan_expects_a_straggler_to_slow_its_whole_group():
     (trial,) = grouped_study({"algorithm.kind": "adpsgd"} | STRAGGLER).trials
     seconds = plan.estimate_cost(trial).seconds - plan.TRIAL_OVERHEAD_SECONDS
-    assert seconds == pytest.approx(STEPS * GRADIENT_SECONDS / (3 / 4 + 1 / 4 / 4))
+    computing = STEPS * GRADIENT_SECONDS / (3 / 4 + 1 / 4 / 4)
+    assert computing <= seconds < 1.0001 * computing  # the tiny model's transfers
 
 
 def test_grouped_and_flat_forms_share_one_ranking(tmp_path):
