@@ -30,9 +30,10 @@ smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms o
 	@$(ENSURE_PIP)
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench smoke
 
+# Exit status 4 (target not reached) is a valid result, not a failure.
 sweep: $(RUNTIME) ## install likewise, and train the algorithms over rank counts and slowdowns
 	@$(ENSURE_PIP)
-	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench run sweep
+	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench run sweep || test $$? -eq 4
 
 test: install ## run the quick tests: plain pytest, then the core algorithms on 3 MPI ranks
 	$(call suites,plain mpi-core)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd_bench.analysis.labels import PARAMETERS_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.obsolete_runs import with_original_labels
 from dsgd_bench.analysis.standard.advice.rows import confirms_advice
@@ -308,11 +309,19 @@ class StudyStatus:
 
     @property
     def missed(self) -> bool:
-        """Whether a trial missed its target, except controls and rows' weaker forms."""
+        """Whether a trial missed its target, unless the study provides for that.
+
+        It does for controls, for a row's weaker forms, and for the losers under large
+        messages if these are only one of its conditions.
+        """
         verdicts = [x for study in self.report.studies for x in study.verdicts]
-        beaten = verdict.list_beaten_trials(verdicts)
+        excused = verdict.list_beaten_trials(verdicts)
+        if any(PARAMETERS_KEY not in run.trial.factors for run in self.rows):
+            for loser in (config for x in verdicts for config in x.behind):
+                if PARAMETERS_KEY in loser.trial.factors:
+                    excused.update(run.trial.id for run in loser.group.rows)
         return any(
-            run.trial.target and not run.reached and run.trial.id not in beaten
+            run.trial.target and not run.reached and run.trial.id not in excused
             for run in self.rows
             if not (run.trial.facts and run.trial.facts.control)
         )

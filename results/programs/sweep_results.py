@@ -52,6 +52,7 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
     report = read_report(results / "sweep")
     answer = "\n".join(report.format_body(80, is_full=False))
+    answer = answer.replace(f" --results {results}", "")  # in a printed command
     (DATA / f"reference/sweep-{command}.txt").write_text(answer, encoding="utf-8")
     (study,) = report.studies
     runs = study.rows
@@ -107,6 +108,8 @@ def sweep_errors() -> str:
             cell.setdefault(row["command"], []).append(float(row["seconds"]))
     errors: dict[str, list[float]] = {"all": []}
     for (name, *_), cell in cells.items():
+        if inf in map(median, cell.values()):
+            continue
         error = 100 * (median(cell["simulate"]) / median(cell["run"]) - 1)
         errors["all"].append(error)
         errors.setdefault(name, []).append(error)

@@ -5,6 +5,7 @@ from math import inf
 
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.labels import ACCUMULATION_KEY
 from dsgd_bench.io.phrases import pluralize
 
 MIN_STEPS, MIN_PERIODS = 100, 10
@@ -36,8 +37,10 @@ def short_run_caveat(rankings: Sequence[Sequence[ConfigSummary]]) -> str:
 
 
 def _steps(config: ConfigSummary) -> float:
+    """Return the steps to the target, counted in the study's batches."""
     steps = config.group.median_to_target(lambda run: run.target.steps)
-    return inf if steps is None else steps
+    batches = int(config.trial.settings.get(ACCUMULATION_KEY, 1))
+    return inf if steps is None else steps * batches
 
 
 def _period(config: ConfigSummary) -> int:

@@ -9,12 +9,14 @@ from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.config import read_study
+from dsgd_bench.report import Report
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.answer_text import format_answer
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict import Certainty, decide
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
 from tests.support.runs import tuned_runs
+from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs
 
 
@@ -294,6 +296,16 @@ def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
     assert "2.56M parameters" in note(overview, "Set-up")
     lines = format_answer(overview, 80)
     assert sum(line.startswith("DASGD ") for line in lines) == 1
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_a_loser_under_large_messages_does_not_change_the_exit_status(is_large):
+    def seconds_of(trial):
+        is_in_column = bool(trial.compute.parameters) == is_large
+        return None if is_in_column and trial.algorithm.kind == "dasgd" else 1.0
+
+    study = make_study(make_sweep_runs(seconds_of, "study.ranks=8"))
+    assert Report((study,), "").status().missed != is_large
 
 
 @pytest.mark.parametrize(("spread", "is_tied"), [(0.02, False), (0.15, True)])

@@ -262,6 +262,12 @@ def test_short_runs_are_flagged(baseline, steps, winner, settings, expected):
     assert expected in note
 
 
+def test_a_form_that_accumulates_does_not_make_the_runs_short():
+    (run,) = make_runs("allreduce", 2.0, steps=50)
+    form = replace(run, trial=replace(run.trial, settings={"compute.accumulation": 4}))
+    assert not verdict.describe_short_runs(decide([form], make_runs("sgp", 1.0)))
+
+
 def test_note_states_whether_the_ranking_is_tuned():
     assert tuned_runs.straggler_study().verdict_note == (
         "The ranking is tuned: each algorithm has the best of 12 settings, chosen on"
