@@ -33,6 +33,7 @@ QUICK = (
     "unit/analysis/stats",
     "unit/analysis/test_winners.py",
     "unit/config/standard",
+    "unit/config/test_reused_searches.py",
     "unit/config/test_shipped_sweep.py",
     "unit/config/validation/test_checks.py",
     "unit/exchanges",
