@@ -92,13 +92,14 @@ def simulate(path: Path, options: list[str]) -> dict[str, object]:
     done = subprocess.run(
         command, cwd=path.parent, capture_output=True, text=True, check=False
     )
-    trials = {}
+    trials: dict[str, tuple[float, int] | None] = {}
     study = f"{path.stem}-tuned" if "--tune" in options else path.stem
     for file in path.parent.glob(f"results/{study}/*/trace.h5"):
         trace = open_trace(file)
-        trial, crossing = trace.trial, trace.time_to_target.sustained
+        trial, first = trace.trial, trace.time_to_target
+        crossing = first.sustained if first else None
         trials[describe_trial(trial)] = None
-        if crossing and crossing.seconds:
+        if crossing and crossing.seconds and crossing.samples:
             steps = crossing.samples / (trial.ranks * trial.step_batch)
             trials[describe_trial(trial)] = round(crossing.seconds, 3), round(steps)
     lines = (done.stderr + done.stdout).splitlines()

@@ -64,8 +64,9 @@ def measure(folder: Path) -> None:
     rows = []
     for path in folder.glob("*/*/trace.h5"):
         trace = dsgd_bench.open_trace(path)
-        crossing = trace.time_to_target.sustained or trace.time_to_target
-        needed = (crossing.samples or inf) / trace.epoch_samples
+        first = trace.time_to_target
+        samples = (first.sustained or first).samples if first else None
+        needed = (samples or inf) / trace.epoch_samples
         trained = trace["moment_samples"][-1] / trace.epoch_samples
         kind, seed = trace.trial.algorithm.kind, trace.trial.seed
         rows.append((kind, seed, f"{needed:.0f}", f"{trained:.0f}"))

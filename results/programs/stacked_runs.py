@@ -10,6 +10,7 @@ the random choice of partners.
 import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
+from typing import Any, cast
 
 import numpy as np
 from msgspec import structs
@@ -17,6 +18,7 @@ from msgspec import structs
 from dsgd_bench import problems
 from dsgd_bench.arrays import Array
 from dsgd_bench.problems.base import Evaluation, ProblemExtras
+from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import MeasureSpec, Trial
 from dsgd_bench.study.simulation import simulate_in_memory
 from dsgd_bench.trace.sustained import sustained_index
@@ -41,7 +43,7 @@ class StackedProblem(ProblemExtras):
     """One model per run. Its "gradient" is the run's rate times its momentum buffer."""
 
     def __init__(self, trial: Trial, runs: Sequence[Run]) -> None:
-        self.inner = inner = problems.make_for(trial)
+        self.inner: Any = inner = problems.make_for(trial)
         self.shape = len(runs), inner.dimension
         self.dimension = math.prod(self.shape)
         self.shapes = ((self.dimension,),)
@@ -68,7 +70,7 @@ class StackedProblem(ProblemExtras):
         """Select the rank of the next gradient."""
         self._rank = rank
 
-    def gradient(self, x: Array, indices: Array, out: Array, _ready: None) -> float:
+    def gradient(self, x: Array, indices: Any, out: Array, _ready: None) -> float:
         """Write the steps of all models into `out`."""
         steps = out.reshape(self.shape)
         self.inner.gradients(x.reshape(self.shape), self._orders[:, indices], steps)
@@ -90,9 +92,9 @@ class Curves(LiveEvaluation):
         self, trial: Trial, stack: StackedProblem, is_done: Callable[["Curves"], bool]
     ) -> None:
         untargeted = structs.replace(trial, measure=MeasureSpec())
-        super().__init__(untargeted, stack, 0.0, math.inf)
+        super().__init__(untargeted, cast(Problem, stack), 0.0, math.inf)
         self._stack, self._is_done, self._ended = stack, is_done, False
-        self._target = trial.measure.target_loss
+        self._target = trial.measure.target_loss or 0.0
         self.epochs: list[float] = []
         self.losses: list[Array] = []
         self.gradients = 0
@@ -148,5 +150,5 @@ def train(
     stack = StackedProblem(trial, runs)
     curves = Curves(trial, stack, is_done)
     with np.errstate(all="ignore"):  # divergence is a valid result
-        simulate_in_memory(trial, stack, curves)
+        simulate_in_memory(trial, cast(Problem, stack), curves)
     return curves

@@ -69,7 +69,7 @@ class Simulations:
             name, lambda: train(plain, runs, lambda _: False).crossings().tolist()
         )
         seconds = self._stored(f"pace-{trial_id(trial)}", lambda: time_epoch(trial))
-        return np.array(epochs) * seconds
+        return np.array([count * seconds for count in epochs])
 
     def shipped(self, trial: Trial) -> Array:
         """Return the seconds of a trial as it is, on the `CHECKING_SEEDS`."""
@@ -113,7 +113,7 @@ def simplify(trial: Trial) -> Trial:
         optimizer=replace(trial.optimizer, lr=1.0, momentum=0.0, reference_batch=0),
         compute=ComputeSpec("emulated", seconds),
         slowdown=slowdown,
-        network=replace(trial.network, wire_bytes=nbytes),
+        network=replace(trial.network, wire_bytes=nbytes) if trial.network else None,
     )
 
 
@@ -154,7 +154,7 @@ def list_rivals(trial: Trial) -> Iterator[Trial]:
     yield replace(
         trial,
         compute=replace(trial.compute, accumulation=2 * count),
-        budget=BudgetSpec(epochs=1.2 * trial.budget.epochs),
+        budget=BudgetSpec(epochs=1.2 * (trial.budget.epochs or 0.0)),
     )
     has_straggler = trial.slowdown.kind == "constant"
     slowdown = SlowdownSpec() if has_straggler else trial.slowdown
@@ -164,7 +164,7 @@ def list_rivals(trial: Trial) -> Iterator[Trial]:
 def challenge(trial: Trial, simulations: Simulations) -> str:
     """Describe a trial's median time, and that of the best other setting."""
     effective_rate = find_rate(trial) / (1 - trial.optimizer.momentum)
-    momenta = (0.6, 0.8, 0.92)
+    momenta: tuple[float, ...] = (0.6, 0.8, 0.92)
     if trial.algorithm.kind == "odsgd-colocated":  # see `train`
         momenta = (trial.optimizer.momentum,)
     tried = []
@@ -214,7 +214,8 @@ def check_ties(simulations: Simulations) -> None:
     for column, trials in list_columns().items():
         logs = np.log([simulations.shipped(trial) for trial in trials])
         medians = np.median(logs, axis=1)
-        spreads = np.array([trial.tuning.spread or 0.0 for trial in trials])
+        searches = [trial.tuning for trial in trials]
+        spreads = np.array([x.spread if x and x.spread else 0.0 for x in searches])
         margins = SPREAD_FACTOR * np.hypot(spreads[:, None], spreads[logs.argmin(0)])
         limits = logs.min(axis=0) + margins
         best, second = np.argsort(medians)[:2]
