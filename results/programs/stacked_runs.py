@@ -9,16 +9,15 @@ the random choice of partners.
 
 import math
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.arrays import Array
-from dsgd_bench.problems.base import Evaluation, ProblemExtras
 from dsgd_bench.problems import Problem
+from dsgd_bench.problems.base import Evaluation, ProblemExtras
 from dsgd_bench.spec.trial import MeasureSpec, Trial
 from dsgd_bench.study.simulation import simulate_in_memory
 from dsgd_bench.trace.sustained import sustained_index
@@ -43,7 +42,8 @@ class StackedProblem(ProblemExtras):
     """One model per run. Its "gradient" is the run's rate times its momentum buffer."""
 
     def __init__(self, trial: Trial, runs: Sequence[Run]) -> None:
-        self.inner: Any = inner = problems.make_for(trial)
+        inner = problems.make_for(trial)
+        self.inner: Any = inner
         self.shape = len(runs), inner.dimension
         self.dimension = math.prod(self.shape)
         self.shapes = ((self.dimension,),)
