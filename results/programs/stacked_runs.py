@@ -82,7 +82,7 @@ class StackedProblem(ProblemExtras):
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Evaluate the first run's model in each vector."""
-        return self.inner.evaluate([x[: self.shape[1]] for x in models], sample)
+        return list(self.inner.evaluate([x[: self.shape[1]] for x in models], sample))
 
 
 class Curves(LiveEvaluation):
