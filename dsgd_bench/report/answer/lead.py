@@ -59,7 +59,7 @@ def write_lead(headline: Column, columns: Sequence[Column]) -> str:
 
 
 def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
-    """Return who is fastest, by how much, and on what evidence."""
+    """Return the winner, its speedup and the statistical evidence."""
     if verdict.winner is None:
         reason = no_winner_reason(verdict.configs, for_readers=True)
         result = reason[0].lower() + reason[1:].removesuffix(".")
