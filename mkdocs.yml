@@ -72,7 +72,7 @@ nav:
       - Limits: docs/reference/limits.md
       - Trace format: docs/reference/trace-format.md
       - Archive format: docs/reference/archive-format.md
-      - Earlier releases: docs/reference/earlier-releases.md
+      - Former names: docs/reference/earlier-releases.md
       - Glossary: docs/reference/glossary.md
       - Python API:
           - Public interface: docs/reference/public-interface.md
