@@ -24,7 +24,7 @@ nav:
       - Study files and sweeps: configs/README.md
       - The standard benchmark: docs/how-to/standard.md
       - Finding a slow node: docs/how-to/slow-node.md
-      - Your model and algorithm: docs/how-to/own-model.md
+      - The standard benchmark for your model: docs/how-to/own-model.md
       - Stragglers and slow links: docs/how-to/slowdowns.md
       - Messages of a large model: docs/how-to/large-messages.md
       - Failures in a study: docs/how-to/failures.md
@@ -33,11 +33,10 @@ nav:
       - Machine files: jobs/README.md
       - Clusters and Slurm: docs/how-to/cluster.md
       - Trials that last for days: docs/how-to/long-trials.md
-      - Workers of several ranks: docs/how-to/groups.md
+      - Workers of several ranks, FSDP: docs/how-to/groups.md
       - Emulated clusters: jobs/emulate/README.md
       - Simulation: docs/how-to/simulation.md
       - Machine profiles: docs/how-to/profiles.md
-      - What-if analysis: docs/how-to/replay.md
       - Sample efficiency: docs/how-to/efficiency.md
       - Choosing an algorithm: docs/how-to/recommend.md
       - Regression tracking: docs/how-to/regression-tracking.md
@@ -50,9 +49,7 @@ nav:
           - Trainer, Lightning and Accelerate: docs/how-to/frameworks.md
           - Checkpoints: docs/how-to/checkpoints.md
           - Elastic training: docs/how-to/elastic.md
-          - FSDP: docs/how-to/fsdp.md
           - Load balancing: docs/how-to/load-balancing.md
-          - Compression: docs/how-to/compression.md
       - GPUs: docs/how-to/gpu.md
       - Python: docs/how-to/python.md
       - Example notebook: docs/how-to/notebook.md
@@ -67,12 +64,10 @@ nav:
       - Trace variables: docs/reference/trace-variables.md
       - docs/reference/algorithms.md # no title: hooks.py inserts the algorithm pages after this entry
       - Data sets: docs/reference/data.md
-      - Graphs: docs/reference/graphs.md
       - Output and exit codes: docs/reference/output.md
       - Limits: docs/reference/limits.md
       - Trace format: docs/reference/trace-format.md
       - Archive format: docs/reference/archive-format.md
-      - Former names: docs/reference/earlier-releases.md
       - Glossary: docs/reference/glossary.md
       - Python API:
           - Public interface: docs/reference/public-interface.md
@@ -84,7 +79,6 @@ nav:
       - Measurement method: docs/explanation/measuring.md
       - Several commands in one folder: docs/explanation/selection.md
       - Learning-rate convention: docs/explanation/learning-rate.md
-      - Lower bounds: docs/explanation/bounds.md
       - MPI transport: docs/explanation/transport.md
       - Statistics: docs/explanation/statistics.md
       - Hours to target: docs/explanation/hours-to-target.md
@@ -96,11 +90,8 @@ nav:
       - Time to a loss: docs/results/time-to-loss.md
       - The four papers: docs/results/papers.md
       - Which algorithm wins where: docs/results/leaderboard.md
-      - When workers fail: docs/results/failures.md
       - Speed: docs/results/results.md
-      - Training loops: docs/results/training.md
       - Accuracy of the predictions: docs/explanation/simulator-accuracy.md
-      - Testing the papers' claims: docs/explanation/paper-tests.md
       - Data files: results/README.md
   - Developers:
       - Architecture: docs/developers/architecture.md

@@ -16,18 +16,16 @@ from pathlib import Path
 from typing import Any, Literal, Union, get_args, get_origin
 
 import msgspec
-import numpy as np
 
 import dsgd_bench
 from dsgd_bench import graphs
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.algorithms.facts import STALENESS, BoundInputs
+from dsgd_bench.algorithms.facts import STALENESS
 from dsgd_bench.analysis.metrics.servers import LOAD_METRICS, ServerLoad
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import listing
 from dsgd_bench.config import shipped, study_keys, tuned
 from dsgd_bench.config.standard import benchmark
-from dsgd_bench.host.links import HostLinks
 from dsgd_bench.problems import PROBLEMS, catalog
 from dsgd_bench.report.export.metrics import COLUMN_DESCRIPTIONS
 from dsgd_bench.report.tables import servers
@@ -40,7 +38,6 @@ from dsgd_bench.spec.network import PRESET_SOURCES, NetworkSpec
 from dsgd_bench.spec.ranges import RankCount
 from dsgd_bench.spec.trial import MeasureSpec, ProblemSpec
 from dsgd_bench.spec.tuning import TuneSpec
-from dsgd_bench.testing.contracts import CONTRACTS
 from dsgd_bench.tools.history import archive
 from dsgd_bench.trace.variables import VARIABLES
 
@@ -58,7 +55,7 @@ KEY_HEADER = ("key", "values", "default", "meaning")
 DOCSTRING_LINKS = {
     r"`dsgd_bench\.problems\.(data|catalog|images|text)`": "[Data sets](data.md)",
     r"`dsgd_bench\.problems\.torch_models`": "[PyTorch](../how-to/workloads.md)",
-    r"`dsgd_bench\.graphs\.GRAPHS`": "[Graphs](graphs.md)",
+    r"`dsgd_bench\.graphs\.GRAPHS`": "[Graphs](algorithms.md#communication-graphs)",
     r"`allreduce_compressed`": "[Algorithms](algorithms.md)",
 }
 """Patterns of source references in docstrings, and the links that replace them."""
@@ -302,7 +299,8 @@ def study_key_page() -> Iterator[str]:
     yield "## Algorithm settings"
     yield (
         "These keys belong in `[[algorithm]]`. [Algorithms](algorithms.md) gives the "
-        "papers, and [Graphs](graphs.md) the values of a graph setting."
+        "papers, and [Graphs](algorithms.md#communication-graphs) the values "
+        "of a graph setting."
     )
     for kind, entry in ALGORITHMS.items():
         summary = inspect.getdoc(inspect.getmodule(entry.steps))
@@ -522,7 +520,7 @@ def public_interface() -> Iterator[str]:
     yield "# Public Python interface"
     yield (
         "The names, parameters and members on this page keep working in every later "
-        "release, as do their [former names](earlier-releases.md). Other "
+        "release, as do their [former names](glossary.md#former-names). Other "
         "Python names are internal, even if they have no leading "
         "underscore. The [commands](commands.md), [study keys]"
         "(study-keys.md), [machine keys](machine-keys.md), [result columns]"
@@ -614,20 +612,6 @@ def algorithm_table() -> str:
     return table(("kind", "algorithm", "paper", "waits for", "graph"), rows)
 
 
-def bound_table(ranks: int = 8) -> str:
-    """Return the lower bounds of the algorithms with their default settings."""
-    links = HostLinks(tuple(map(str, range(ranks))), 1e9, {})
-    names: dict[str, list[str]] = {}
-    for name, entry in ALGORITHMS.items():
-        setup = entry.setup({}, ranks)
-        inputs = BoundInputs(setup, np.full(setup.workers, 5e-3), 1e6, "float32", links)
-        if bound := entry.bound and entry.bound(inputs):
-            formula = bound.formula.replace("n/k", "n/servers")
-            names.setdefault(formula, []).append(name)
-    rows = ((code_list(group), formula) for formula, group in names.items())
-    return table(("algorithm", "bound"), rows)
-
-
 def staleness_table() -> str:
     """Return the definitions of staleness, and the algorithms that use each."""
     rows = []
@@ -651,13 +635,9 @@ def graph_table() -> str:
     return table(("name", "edges", *header), rows)
 
 
-def warning_table() -> str:
+def warning_kinds() -> str:
     """Return the kinds of report warning, most severe first."""
-    rows = (
-        (f"`{kind}`", re.sub(r"^\w+", r"\g<0>s", summary_of(check)))
-        for kind, check in warnings.CHECKS.items()
-    )
-    return table(("kind", "check"), rows)
+    return ", ".join(f"`{kind}`" for kind in warnings.CHECKS)
 
 
 def study_table() -> str:
@@ -694,12 +674,6 @@ def archive_table() -> str:
     return table(("column", "type", "meaning"), rows)
 
 
-def contract_table() -> str:
-    """Return the contract tests of algorithms."""
-    rows = ((f"`{name}`", each.sentence) for name, each in CONTRACTS.items())
-    return table(("contract", "an algorithm must"), rows)
-
-
 PACKAGE_GROUPS = {
     "engine": "algorithms exchanges graphs fabric arrays",
     "workloads": "problems slowdowns plugins",
@@ -731,15 +705,13 @@ def package_table() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     "algorithms": algorithm_table,
     "archive": archive_table,
-    "bounds": bound_table,
-    "contracts": contract_table,
     "downloads": download_table,
     "graphs": graph_table,
     "packages": package_table,
     "presets": preset_table,
     "staleness": staleness_table,
     "studies": study_table,
-    "warnings": warning_table,
+    "warnings": warning_kinds,
 }
 TABLE_BLOCK = re.compile(r"(<!-- make reference: (\w+) -->\n).*?(<!-- end -->)", re.S)
 

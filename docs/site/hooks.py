@@ -83,7 +83,7 @@ API_PAGES = {
 }
 """Page -> module, its public names, and the introduction."""
 
-BOUNDS_LINK = "../../explanation/bounds.md"
+BOUNDS_LINK = "../../explanation/measuring.md#lower-bounds-on-the-step-time"
 OPTIMIZERS_LINK = "../../how-to/optimizers.md#algorithms"
 TUNING_LINK = "../../how-to/tuning.md#searched-settings"
 

@@ -1,13 +1,36 @@
-"""The table and the figure of the page on the accuracy of the predictions.
+"""The figure of the page on the accuracy of the predictions.
 
 Run as a script, it simulates the published measurements of real clusters in
 results/reference/published-*.csv with shipped studies, and writes `REAL_CLUSTERS`.
 The steps of DDP have their own program, ddp_steps.py.
+
+DiLoCo: Four g6e.2xlarge nodes with one L40S each exchanged 123 MB with NCCL over TCP,
+on links shaped with ``tc``. A round is H steps and one exchange. Every prediction takes
+as inputs the link bandwidth that iperf3 measured and the compute time of 25.2 ms per
+step, as measured with H = 32.
+
+An ideal ring is too fast, because NCCL does not reach iperf3's bandwidth. The
+calibrated simulations therefore take the all-reduce bandwidth from the runs with H = 1.
+The runs with H = 32 have only four exchanges, so the slower first exchange matters.
+Half of the calibrated simulations model it with ``allreduce.setup_seconds`` = 0.369,
+from the warm-up of a run with H = 1. That parameter was designed for these data, so
+they do not test it.
+
+NCCL: For Alps, p4de and p5, the latency is fitted to 8 bytes, and three more parameters
+to up to six sizes by least squares on log times. Of the 19 other sizes from 4 MiB, 18
+are within 15 %. That is not a fully independent test, because all sizes were used to
+choose the form of the model. Sizes below 1 MiB are not validated.
+
+SGP and SlowMo ran on nodes of 8 GPUs.
+The simulation assumes NVLink at 125 GB/s, and single and half precision
+on the wire, respectively. For SlowMo, the gradient time is fitted to OSGP's step and
+the all-reduce bandwidth to Local SGD's. The SGP paper's baseline used an all-reduce by
+recursive doubling, which sends the whole model log2(n) times. Its rate is fitted to the
+time on 32 nodes. The gradient time is the paper's.
 """
 
 import csv
 import io
-import statistics
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -15,7 +38,7 @@ from math import isclose
 from typing import TYPE_CHECKING
 
 import ddp_steps
-from result_files import DATA, FIGURES, Row, markdown, read_rows
+from result_files import DATA, FIGURES, Row, read_rows
 from standard_results import compare_rates
 
 import dsgd_bench as db
@@ -182,11 +205,6 @@ def stored_sections() -> dict[str, list[Comparison]]:
     return sections
 
 
-def percent(error: float) -> str:
-    """Format a relative error with its sign."""
-    return f"{round(100 * error, 1) or 0.0:+.1f} %"
-
-
 def errors_by_group() -> dict[str, list[float]]:
     """Return the errors of all step times that were not themselves fitted."""
     groups = {
@@ -206,20 +224,6 @@ def errors_by_group() -> dict[str, list[float]]:
     for rate in ddp_steps.RATES:
         groups[f"DDP on AWS, {rate} link rate"] = ddp_steps.read_errors(rate)
     return groups
-
-
-def errors_table() -> str:
-    """Return the summary of the errors."""
-    rows = (
-        (
-            label,
-            str(len(errors)),
-            f"{100 * statistics.median(map(abs, errors)):.1f} %",
-            f"{percent(min(errors))} to {percent(max(errors))}",
-        )
-        for label, errors in errors_by_group().items()
-    )
-    return markdown(("reference", "cases", "median absolute error", "range"), rows)
 
 
 def plot() -> "Figure":
@@ -250,7 +254,7 @@ def draw() -> None:
     output_file.write(FIGURES / "accuracy.png", plot)
 
 
-TABLES = (errors_table,)
+TABLES = ()
 
 if __name__ == "__main__":
     (DATA / REAL_CLUSTERS).write_text(to_csv(compare()), encoding="utf-8")

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from advised_cluster import ask_benchmark, call_on_hosts, emulate_hosts, list_hosts
 from loss_runs.records import append_records, read_records
-from result_files import DATA, markdown
+from result_files import DATA
 
 FILE = DATA / "reference/advised-loops.csv"
 RANK_PROGRAM = Path(__file__).with_name("advised_loops_rank.py")
@@ -77,19 +77,19 @@ def measure(cluster: str, work: Path) -> None:
         print(run, flush=True)
 
 
-def advised_loops_table() -> str:
-    """Return the median samples per second of the scripts, beside the promised ones."""
+def advised_loops_summary() -> str:
+    """Return the range of the scripts' median throughputs over the promised ones."""
     repeats: dict[tuple[str, str], list[PastedRun]] = {}
     for run in read_records(FILE, PastedRun):
         repeats.setdefault((run.cluster, run.form), []).append(run)
-    rows = []
+    ratios = []
     for runs in repeats.values():
-        first, rate = runs[0], median(run.delivered for run in runs)
-        plan = first.cluster, first.form, first.changes, str(first.accumulation)
-        promise = f"{first.promised:,.0f}, {first.basis}"
-        rows.append([*plan, f"{rate:,.0f}", promise, f"{rate / first.promised:.2f}"])
-    header = "cluster", "form", "changes", "micro-batches"
-    return markdown((*header, "samples/s", "promised", "ratio"), rows)
+        delivered = median(run.delivered for run in runs)
+        ratios.append(delivered / runs[0].promised)
+    return (
+        f"The {len(ratios)} scripts processed **{min(ratios):.2f} to {max(ratios):.2f} "
+        "times the samples per second that the answer had promised.**"
+    )
 
 
 def main(work: Path) -> None:
@@ -98,7 +98,7 @@ def main(work: Path) -> None:
         with emulate_hosts(BANDWIDTH, pace):
             measure(cluster, work)
     shutil.copy(work / FILE.name, FILE)
-    print(advised_loops_table())
+    print(advised_loops_summary())
 
 
 if __name__ == "__main__":

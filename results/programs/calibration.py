@@ -3,6 +3,15 @@
 Six workloads are tuned under the simulated schedules of the standard benchmark. The
 program resumes from build/calibration; delete that folder to measure again. It ends by
 printing its fit, for comparison with ``dsgd_bench/analysis/standard/hours/law.py``.
+
+Every algorithm had the same search for the learning rate, the momentum (0 or 0.9) and
+the length of a linear decay. A result is the median over three orders of the samples.
+Each order uses the setting that was best on the other two. Cells with equal or similar
+statistics share their runs. Each workload's critical batch comes from its own
+all-reduce runs.
+
+The intervals come from the errors with one workload left out, and a factor's interval
+also includes the scatter of single runs.
 """
 
 import csv
@@ -81,27 +90,21 @@ def _describe_validation(found: fit.Validation) -> list[str]:
 
 
 def law_validation() -> str:
-    """Tabulate the predictions for each workload, by the law that the others give."""
+    """Summarize the predictions for each workload by the law that the others give."""
     outcomes = read_outcomes()
     validations = fit.cross_validate(outcomes)
-    rows = [
-        [name, f"{1 / outcomes[name][0].share:.0f}", *_describe_validation(found)]
-        for name, found in validations.items()
-    ]
     columns = zip(*validations.values(), strict=True)
     total = fit.Validation(
         *([x for part in column for x in part] for column in columns)
     )
     header = (
-        "workload left out",
-        "critical batch, in workers",
         f"cells with a regret up to {ACCEPTABLE_REGRET}",
         "worst regret",
         "worst regret if chosen by throughput",
         "cells without a tie (worst regret)",
         "sample factors in their intervals",
     )
-    return markdown(header, [*rows, ["**all**", "", *_describe_validation(total)]])
+    return markdown(header, [_describe_validation(total)])
 
 
 def law_published() -> str:

@@ -1,6 +1,14 @@
 """Simulated against published steps of DDP, at the nominal and the real link rate.
 
 python results/programs/ddp_steps.py
+
+Each step is simulated as ``allreduce-bucketed``, whose gradient time is the measured
+step on one GPU. At the nominal rate, the error is largest for small batches on many
+GPUs, where the transfer dominates.
+
+The nominal rate is 50 Gbit/s. The estimated rates are 4.95 Gbit/s with one GPU per
+node, and 2.91 Gbit/s with four. Each comes from one further step of ResNet-50 on 8
+nodes, which is not among the 30.
 """
 
 import csv

@@ -2,6 +2,12 @@
 
 Run as a script, it trains the reference workload in the simulator, under two conditions
 that the reference table does not contain, and resumes from build/end-to-end.json.
+
+A gradient takes 20 ms. Each algorithm's budget was raised until its mean final loss on
+two seeds was that of overlapped all-reduce after 1,500 steps. Each learning rate
+started at the table's value, and was halved for as long as that improved the loss on a
+third seed. A sample factor assumes such tuning: on slow links, DASGD needs a quarter of
+the learning rate that suits a fast network.
 """
 
 import csv
@@ -12,7 +18,7 @@ import tomllib
 from typing import Any
 
 import sample_factors
-from result_files import DATA, ROOT, markdown, read_rows
+from result_files import DATA, ROOT, read_rows
 
 from dsgd_bench import problems
 from dsgd_bench.analysis.stats.medians import Interval
@@ -185,20 +191,19 @@ def measure() -> None:
         csv.writer(file, lineterminator="\n").writerows(rows)
 
 
-def end_to_end_table() -> str:
-    """Return the table of predicted and trained speedups."""
-    rows = []
-    for row in read_rows(FILE):
+def end_to_end_summary() -> str:
+    """Return how many trained speedups were predicted, and name the others."""
+    rows, misses = read_rows(FILE), []
+    for row in rows:
         condition, kind, *numbers = row.values()
-        value, low, high, trained = map(float, numbers)
-        predicted = f"{value:.2f} ({low:.2f} to {high:.2f})"
-        inside = "yes" if low <= trained <= high else "no"
-        rows.append([condition, f"`{kind}`", predicted, f"{trained:.2f}", inside])
-    header = "condition", "algorithm", "predicted speedup", "trained", "inside"
-    return markdown(header, rows)
+        _, low, high, trained = map(float, numbers)
+        if not low <= trained <= high:
+            misses.append(f"That of `{kind}` on {condition}, is outside.")
+    inside = f"{len(rows) - len(misses)} of {len(rows)} speedups over all-reduce"
+    return " ".join([f"{inside} are inside their predicted intervals.", *misses])
 
 
-TABLES = (end_to_end_table,)
+TABLES = (end_to_end_summary,)
 
 if __name__ == "__main__":
     measure()

@@ -7,14 +7,13 @@ in the simulator: untuned, to an easier target, and slower, so that 8 ranks fit 
 """
 
 import csv
-import math
 import os
 import shutil
 import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
-from statistics import fmean, median
+from statistics import median
 from typing import Any
 
 from result_files import DATA, FIGURES, ROOT, Row, markdown, read_rows
@@ -106,28 +105,6 @@ def values(runs: list[Row], column: str) -> list[float]:
     return [float(run[column]) for run in runs]
 
 
-def failures_table() -> str:
-    """Return the median time to target with its range, and the mean goodput."""
-    groups = grouped(FILE, "algorithm", "condition")
-
-    def cell(runs: list[Row]) -> str:
-        if not runs:
-            return ""
-        times = values(runs, "time_to_target")
-        if median(times) == math.inf:
-            return "missed"
-        text = f"{median(times):.2f} ({min(times):.2f} to {max(times):.2f})"
-        if runs[0]["goodput"]:
-            text += f", {100 * fmean(values(runs, 'goodput')):.0f} %"
-        return text.replace("inf", "a miss")
-
-    rows = (
-        [f"`{name}`", *(cell(groups.get((name, c), [])) for c in CONDITIONS.values())]
-        for name in sorted({name for name, _ in groups})
-    )
-    return markdown(("algorithm", *CONDITIONS.values()), rows)
-
-
 def failures_mpi_table() -> str:
     """Return the medians on MPI, each with the error of the simulator."""
     groups = grouped(MPI_FILE, "algorithm", "fabric")
@@ -147,7 +124,7 @@ def failures_mpi_table() -> str:
     return markdown(("algorithm", "time to target [s]", "epoch [s]", "goodput"), rows)
 
 
-TABLES = (failures_table, failures_mpi_table)
+TABLES = (failures_mpi_table,)
 
 if __name__ == "__main__":
     {"simulate": simulate, "mpi": compare_with_mpi}[sys.argv[1]](Path(sys.argv[2]))

@@ -1,4 +1,26 @@
-"""The tables of the page on the four papers."""
+"""The tables of the page on the four papers.
+
+The convergence theorems are tested on seeds 10 to 15, with a set-up that was chosen on
+seeds 0 to 2. One model holds 34 constant step sizes with 128 noisy copies each, so one
+run finds the best step.
+
+Latency varies the mean staleness from 3 to 49 without noise, and from 3 to 32 with a
+100x straggler, which holds the largest staleness at about 330 to 400; both use ε =
+0.04. The straggler alone varies the largest staleness from 6 to about 350, at ε = 0.02
+and a mean staleness of 3. The target ε varies from 0.02 to 0.01 at a mean staleness of
+26, from sending sums of 16 gradients.
+
+The noise term is a in the fit K = a/ε² + b/ε, for ε from 0.04 to 0.01. If it equals
+that of sequential SGD, the speedup becomes linear as ε falls. K is measured on the
+workers' own models, so it also charges for a lack of consensus. Staleness is the number
+of earlier gradients that a model lacks, which stands for the paper's difference between
+two replicas. The fitted formula omits the counts without noise. With sums of 16
+gradients, those counts differ between seeds by a factor of 7 to 8 at ε = 0.04; no
+verdict reads them.
+
+The experiment can fail. If the straggler multiplies its updates by its slowdown factor,
+the bound in the largest staleness is "not reproduced"; a test checks this.
+"""
 
 import numpy as np
 from result_files import Row, markdown, read_rows
@@ -38,11 +60,14 @@ def verdict_cell(row: Row) -> str:
     return f"**{row['verdict']}**: {reason}" if reason else f"**{row['verdict']}**"
 
 
-def paper_verdict(key: str) -> str:
-    """Return a paper's verdict."""
-    rows = claims_of(key)
-    verdict = overall_verdict(row["verdict"] for row in rows)
-    return f"**Verdict: {verdict}.**"
+def paper_verdicts() -> str:
+    """Return the verdict on each paper."""
+    names = {"adpsgd": "AD-PSGD", "dasgd": "DASGD", "sgp": "SGP", "odsgd": "OD-SGD"}
+    lines = []
+    for key, name in names.items():
+        verdict = overall_verdict(row["verdict"] for row in claims_of(key))
+        lines.append(f"- {name}: **{verdict}**")
+    return "\n".join(lines)
 
 
 def claims_table(key: str) -> str:
@@ -120,4 +145,4 @@ def describe_fit() -> str:
     )
 
 
-TABLES = claims_table, networks_table, theorem_table, paper_verdict
+TABLES = claims_table, networks_table, theorem_table, paper_verdicts

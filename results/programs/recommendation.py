@@ -30,7 +30,8 @@ def main() -> None:
             encoding="utf-8",
         )
         shutil.copyfile(next(Path(folder).rglob("speedup-*.png")), FIGURE)
-    block = textwrap.indent(f"$ dsgd-bench {COMMAND}\n{output}", "    ")
+    opening = output.partition("\n\n")[0]
+    block = textwrap.indent(f"$ dsgd-bench {COMMAND}\n{opening}\n", "    ")
     text = PAGE.read_text(encoding="utf-8")
     text = EXAMPLE.sub(lambda match: f"{match[1]}\n{block}\n{match[2]}", text)
     PAGE.write_text(text, encoding="utf-8")

@@ -14,12 +14,10 @@ from result_files import ROOT, Row, markdown
 import dsgd_bench as db
 from dsgd_bench.problems import foldoc
 from dsgd_bench.tools.sample_factors import published
-from dsgd_bench.tools.sample_factors.reference import ReferenceTable
 
 WORK = ROOT / "build" / "sample-factors"
 
 STUDIES = "reference", "reference-scale", "reference-large"
-MAIN_WORKERS = 8
 
 
 def read_rows(name: str = "reference") -> list[Row]:
@@ -59,55 +57,24 @@ def name(row: Row) -> str:
     return ", ".join((f"`{kind}`", *settings))
 
 
-def factors_table() -> str:
-    """Return the table of all configurations with `MAIN_WORKERS` workers."""
-    regime = "gradients_per_exchange", "staleness", "compression_ratio"
-    rows = [
-        [
-            name(row),
-            row["slowdown"].replace("none", ""),
-            factor(row),
-            *(number(row[key]) if row[key] else "" for key in regime),
-        ]
-        for row in read_rows()
-        if int(row["workers"]) == MAIN_WORKERS
-    ]
-    header = "algorithm", "slowdown", "sample factor", "gradients per exchange"
-    return markdown([*header, "staleness", "compression"], rows)
-
-
-def workers_table(study: str = "reference") -> str:
-    """Return the table of the configurations that ran with several worker counts."""
+def factors_table(study: str = "reference") -> str:
+    """Return the factors of the runs without a straggler, by number of workers."""
     cells: dict[str, dict[int, str]] = {}
     for row in read_rows(study):
-        if row["slowdown"] == "none":
-            cells.setdefault(name(row), {})[int(row["workers"])] = factor(row)
+        slowdown = row["slowdown"]
+        if "on rank" in slowdown or row["status"] == "baseline":
+            continue
+        label = name(row) if slowdown == "none" else f"{name(row)}, {slowdown}"
+        cells.setdefault(label, {})[int(row["workers"])] = factor(row)
     counts = sorted({count for by_count in cells.values() for count in by_count})
     rows = [
         [label, *(by_count.get(count, "") for count in counts)]
         for label, by_count in sorted(cells.items())
-        if len(by_count) > 1
     ]
     return markdown(["algorithm", *(f"{count} workers" for count in counts)], rows)
 
 
-def checks_table() -> str:
-    """Return the table that compares entries with a second source."""
-    rows = []
-    for check in ReferenceTable(published.DATA).checks:
-        entry = check.entry
-        label = f"`{entry.row.algorithm}`"
-        label += f", every {entry.point.period:g}" * (entry.point.period > 1)
-        label += ", streaming" * (entry.settings.get("fragments", 1) > 1)
-        label += ", 4-bit" * (entry.settings.get("codec") == "int4")
-        factors = check.listed, check.other, check.listed / check.other
-        workers = f"{entry.point.workers:g}"
-        rows.append([check.source, label, workers, *(f"{k:.2f}" for k in factors)])
-    header = "second source", "algorithm", "workers", "this table", "that source"
-    return markdown([*header, "ratio"], rows)
-
-
-TABLES = factors_table, workers_table, checks_table
+TABLES = (factors_table,)
 
 
 def measure() -> None:

@@ -1,10 +1,9 @@
-"""The final loss with 16 bits on the wire, and the tables of the page on slow links.
+"""The final loss with 16 bits on the wire, and the table of streaming DiLoCo.
 
 Run as a script, it trains on the workload of reference.toml with 8 workers, at
 the learning rates that were tuned for float32. It resumes from build/sixteen-bit.
 """
 
-import statistics
 import tomllib
 from itertools import product
 
@@ -64,25 +63,6 @@ def measure() -> None:
     (DATA / FILE).write_text("".join(lines))
 
 
-def sixteen_bit_table() -> str:
-    """Return each algorithm's bytes and loss with bfloat16, relative to float32."""
-    losses: dict[tuple[str, str], list[float]] = {}
-    for row in read_rows(FILE):
-        key = row["algorithm"], row["dtype"]
-        losses.setdefault(key, []).append(float(row["validation_loss"]))
-    rows = []
-    for row in read_rows("reference/sixteen-bit-bytes.csv"):
-        kind, form, cells = row["algorithm"], row["format"], ["", ""]
-        if rounded := losses.get((kind, form)):
-            exact = losses[kind, "float32"]
-            change = statistics.fmean(rounded) - statistics.fmean(exact)
-            cells = [f"{change:+.4f}", f"{statistics.stdev(exact):.4f}"]
-        if form != "float32":
-            rows.append((f"`{kind}`", form, row["ratio"], *cells))
-    header = "algorithm", "format", "bytes / float32's", "change in loss", "SD of seeds"
-    return markdown(header, rows)
-
-
 def streaming_table() -> str:
     """Return the step times of DiLoCo's forms under FSDP."""
     rows = (
@@ -92,7 +72,7 @@ def streaming_table() -> str:
     return markdown(("variant", "step [ms]", "computing"), rows)
 
 
-TABLES = (sixteen_bit_table, streaming_table)
+TABLES = (streaming_table,)
 
 if __name__ == "__main__":
     measure()

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from statistics import median
 from typing import TYPE_CHECKING
 
-from limits import limits_table, read_ratios
+from limits import limits_table
 from result_files import FIGURES, Row, markdown, read_lines, read_rows
 
 from dsgd_bench.report.figures import output_file, style
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 SIZES = "4MiB", "100MiB"
 EXCHANGES = {
-    "mean": "all-reduce (AllReduce-SGD)",
+    "mean": "all-reduce",
     "pair": "pairwise average (AD-PSGD)",
     "mix": "ring mixing (D-PSGD)",
     "push": "push-sum (SGP)",
@@ -37,27 +37,6 @@ def gloo_speedups() -> Iterator[tuple[Row, float]]:
     """Yield each operation that was timed beside gloo, with its speedup."""
     for row in read_rows("peers/one_node.csv"):
         yield row, float(row["gloo [s]"]) / float(row["dsgd_bench [s]"])
-
-
-def milliseconds(seconds: str) -> str:
-    """Format a time of a CSV file in milliseconds."""
-    return format_number(1e3 * float(seconds))
-
-
-def gloo_table() -> str:
-    """Return the table of exchanges beside PyTorch's."""
-    rows = (
-        (
-            row["operation"],
-            f"{row['size [MiB]']} MiB",
-            milliseconds(row["dsgd_bench [s]"]),
-            milliseconds(row["gloo [s]"]),
-            f"{speedup:.1f}",
-        )
-        for row, speedup in gloo_speedups()
-    )
-    header = "operation", "size", "dsgd_bench [ms]", "gloo [ms]", "speedup"
-    return markdown(header, rows)
 
 
 def node_loss_table() -> str:
@@ -161,11 +140,11 @@ def median_and_range(values: list[float]) -> str:
     return f"**{median(values):.2f}** ({min(values):.2f} to {max(values):.2f})"
 
 
-def plot_ratios(axes: "Axes", ratios: dict[str, float], digits: int) -> None:
+def plot_ratios(axes: "Axes", ratios: dict[str, float]) -> None:
     """Draw labeled bars from top to bottom, and a line at a ratio of 1."""
     color = style.LIGHT_BLUE
     bars = axes.barh(list(ratios), list(ratios.values()), height=0.62, color=color)
-    axes.bar_label(bars, fmt=f"%.{digits}f {TIMES}", padding=3, fontsize=9)
+    axes.bar_label(bars, fmt=f"%.1f {TIMES}", padding=3, fontsize=9)
     axes.axvline(1, color=style.TEXT_COLOR, linewidth=1)
     axes.set(xlim=(0, 1.2 * max(ratios.values())), ylim=(len(ratios) - 0.4, -0.6))
     axes.tick_params(axis="y", length=0)
@@ -173,21 +152,17 @@ def plot_ratios(axes: "Axes", ratios: dict[str, float], digits: int) -> None:
 
 
 def plot() -> "Figure":
-    """Draw the speedups over gloo, and the step times relative to their bounds."""
+    """Draw the speedups over gloo."""
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(10.5, 3.8), layout="constrained")
-    left, right = figure.subplots(1, 2)
+    figure = Figure(figsize=(6, 2.6), layout="constrained")
+    axes = figure.subplots()
     speedups = {
         f"{row['operation']}, {row['size [MiB]']} MiB": speedup
         for row, speedup in gloo_speedups()
     }
-    plot_ratios(left, speedups, 1)
-    left.set(title="One node, 2 ranks", xlabel="speedup over gloo (higher is better)")
-    ratios = sorted(read_ratios("4 hosts").items(), key=lambda item: item[1])
-    plot_ratios(right, dict(ratios), 2)
-    right.set_title("Four emulated hosts at 100 Mbit/s")
-    right.set_xlabel("step time / lower bound (lower is better)")
+    plot_ratios(axes, speedups)
+    axes.set(title="One node, 2 ranks", xlabel="speedup over gloo (higher is better)")
     return figure
 
 
@@ -198,7 +173,6 @@ def draw() -> None:
 
 TABLES = (
     balanced_table,
-    gloo_table,
     exchange_table,
     kernel_table,
     limits_table,

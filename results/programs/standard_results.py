@@ -2,7 +2,7 @@
 
 import re
 
-from advised_loops import advised_loops_table
+from advised_loops import advised_loops_summary
 from marker_cost import marker_cost_table
 from result_files import read_lines, read_rows
 
@@ -41,4 +41,4 @@ def answer_notes(name: str, *labels: str) -> str:
     return "\n".join(("```text", *notes, "```"))
 
 
-TABLES = answer_notes, marker_cost_table, advised_loops_table
+TABLES = answer_notes, marker_cost_table, advised_loops_summary

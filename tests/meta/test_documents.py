@@ -45,7 +45,7 @@ def test_study_keys_page_has_every_key():
 
 
 def test_reference_lists_every_former_name():
-    text = (ROOT / "docs/reference/earlier-releases.md").read_text()
+    text = (ROOT / "docs/reference/glossary.md").read_text()
     tables = [
         renamed_settings.ALGORITHM_NAMES,
         renamed_settings.CODEC_NAMES,

@@ -10,7 +10,6 @@ from tests.support.paths import ROOT
 
 README = ROOT / "README.md"
 INSTALLATION = ROOT / "docs/getting-started/installation.md"
-REPORT_PAGE = ROOT / "docs/getting-started/reading-a-report.md"
 HOW_TO = ROOT / "docs/how-to"
 
 TRAINING_SCRIPT = """\

@@ -27,7 +27,7 @@ SIMULATED_NOTE = (
 QUICK_NOTE = (
     f"Speedups are per epoch, and all values are simulated on one seed. {BOUND_NOTE} "
     "Above and below name the tolerance that a value misses; see "
-    "docs/explanation/paper-tests.md. To test the claims about accuracy as well, run "
+    "docs/results/papers.md. To test the claims about accuracy as well, run "
     "the command without --quick."
 )
 

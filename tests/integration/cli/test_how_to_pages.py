@@ -49,7 +49,8 @@ def saving_sharing_and_reading(follow):
     (saving,) = (x for x in commands(HOW_TO / "workloads.md") if "--save-models" in x)
     follow(*saving)
     (trace,) = map(str, Path().glob("results/smoke/*/trace.h5"))
-    for words in commands(HOW_TO / "sharing.md") + commands(HOW_TO / "replay.md"):
+    (replay,) = commands(HOW_TO / "troubleshooting.md")
+    for words in (*commands(HOW_TO / "sharing.md"), replay):
         follow(*(trace if word.endswith("ID/trace.h5") else word for word in words))
     (code,) = code_blocks(HOW_TO / "../reference/trace-format.md", "python")
     exec(code.replace("results/smoke/ID/trace.h5", trace) + "trace.close()", {})

@@ -95,7 +95,7 @@ def test_documented_commands_lead_from_login_node_to_report(slurm):
     user.clone_and_install()
     shorten(user.folder / "configs" / "smoke.toml")
     user.type("dsgd-bench new machine")
-    enable_yielding(user.folder / "mine.toml")
+    enable_yielding(user.folder / "cluster.toml")
     assert "4 started in one MPI job" in user.type("salloc")
     assert "trials" in user.type("dsgd-bench plan")
     dry = user.type("dsgd-bench submit")

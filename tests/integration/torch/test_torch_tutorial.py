@@ -13,6 +13,8 @@ from tests.support.processes.user_scripts import run_script
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
 PAGE = ROOT / "docs/getting-started/own-workload.md"
+REDUCED = "--set=algorithm.kind=allreduce,adpsgd", "--set=slowdown.kind=none"
+"""Two trials of the sweep, because all of them take minutes."""
 
 
 def replace_tables(study, tables):
@@ -37,6 +39,8 @@ def test_exhaustive_tutorial_finds_the_winner_and_trains(dsgd_bench, tmp_path):
         match shlex.split(line):
             case ["mpiexec", "-n", _, "python", script]:  # every rank imports PyTorch
                 process = run_script(2, script, cwd=tmp_path, PYTHONPATH=str(tmp_path))
+            case ["dsgd-bench", "simulate", study]:
+                process = dsgd_bench("simulate", study, *REDUCED)
             case [program, *arguments]:
                 assert program == "dsgd-bench"
                 process = dsgd_bench(*arguments)
@@ -45,9 +49,8 @@ def test_exhaustive_tutorial_finds_the_winner_and_trains(dsgd_bench, tmp_path):
         if "new study" in line:
             replace_tables(tmp_path / "parts.toml", tables)
     summary = json.loads((tmp_path / "results/parts/summary.json").read_text())
-    winners = [verdict["winner"] for verdict in summary["studies"][0]["winners"]]
-    assert len(winners) == 5
-    assert all(winners)
+    (verdict,) = summary["studies"][0]["winners"]
+    assert verdict["winner"] in ("allreduce", "adpsgd")
     (loss,) = re.findall(r"^validation loss: (\S+)$", output, re.MULTILINE)
     assert float(loss) < 0.6  # guessing gives 0.69
     assert (tmp_path / "parts.pt").exists()

@@ -20,7 +20,6 @@ from tests.support.c_compiler import needs_compiler
 from tests.support.manual import (
     INSTALLATION,
     README,
-    REPORT_PAGE,
     advised_training_script,
     readme_block,
     shell_blocks,
@@ -178,8 +177,8 @@ def from_git_url(place, request):
     """Follow the installation page with the URL of this repository."""
     _, with_pip, _, (doctor, _) = shell_blocks(INSTALLATION)
     place.shell(f"REPOSITORY=file://localhost{ROOT}", *with_pip, doctor)
-    (command,) = shell_blocks(REPORT_PAGE)
-    assert "seconds to target" in place.shell(with_pip[1], *command, "rm -r results")
+    command = "dsgd-bench simulate smoke"
+    assert "seconds to target" in place.shell(with_pip[1], command, "rm -r results")
     return place.folder / "dsgd"
 
 
