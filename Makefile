@@ -35,7 +35,7 @@ sweep: $(RUNTIME) ## install likewise, and train the algorithms over rank counts
 	@$(ENSURE_PIP)
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench run sweep || test $$? -eq 4
 
-test: install ## run the quick tests: plain pytest, then the core algorithms on 3 MPI ranks
+test: $(QUICK_INSTALL) ## run the quick tests: plain pytest, then the core algorithms on 3 MPI ranks
 	$(call suites,plain mpi-core)
 
 test-all: ## run every test that needs no GPU, or one LANE=core|torch|platforms; resumes if interrupted

@@ -16,6 +16,7 @@ INSTALL_EXTRA = DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(BIN)/pip install --q
 # The smaller installations, which a complete one includes.
 RUNTIME := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,runtime)
 MINIMAL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,minimal)
+QUICK_INSTALL := $(VENV)/$(if $(wildcard $(VENV)/installed),compiled,quick)
 
 # Everything that .ci/run needs in addition, so that no test runs during an installation.
 # PyTorch needs no lock, so other environments can be installed meanwhile.
@@ -100,6 +101,12 @@ $(VENV)/minimal: setup.cfg $(EXTENSION_SOURCES)
 	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA) PACKAGES="$(call requirements,pytest)"
 	@$(COMPILE_UNLESS_CACHED)
 	@touch $@
+
+# Both of these, for the quick tests. Their suites compile the modules that they import.
+$(VENV)/quick: setup.cfg $(EXTENSION_SOURCES)
+	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA) \
+	    PACKAGES="$(call requirements,matplotlib) $(call requirements,pytest)"
+	@touch $@ $(VENV)/runtime $(VENV)/minimal
 
 $(VENV)/installed: setup.cfg
 	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA:%=%,)test PACKAGES=

@@ -48,7 +48,7 @@ WITHOUT_MPI := tests/unit tests/algorithms tests/meta tests/fuzz tests/integrati
 # On MPI ranks, only suite-mpi-slow and suite-staged run the rival algorithms' contracts.
 AND_NO_RIVALS := and (core or not contract)
 
-suite-plain: install
+suite-plain: $(QUICK_INSTALL)
 	$(PYTEST) -n $(CORES) --dist worksteal
 
 # Three ranks expose code that assumes a power of two.

@@ -23,34 +23,31 @@ SEED_VARIABLE = "DSGD_BENCH_TEST_SEED"
 
 QUICK = (
     "algorithms",
-    "integration/cli/test_plan.py",
     "integration/cli/test_run.py",
     "integration/cli/test_simulate.py",
     "unit/algorithms",
     "unit/analysis/metrics",
     "unit/analysis/selection",
-    "unit/analysis/standard",
     "unit/analysis/stats",
     "unit/analysis/test_winners.py",
-    "unit/config/standard",
     "unit/config/test_reused_searches.py",
     "unit/config/test_shipped_sweep.py",
     "unit/config/validation/test_checks.py",
     "unit/exchanges",
     "unit/fabric",
-    "unit/graphs",
     "unit/report/answer",
     "unit/report/figures/key",
-    "unit/report/standard",
     "unit/report/test_command_sequences.py",
     "unit/slowdowns",
     "unit/spec",
     "unit/study/ranks/test_rank_launcher.py",
-    "unit/study/standard",
     "unit/trace",
     "unit/trial",
 )
-"""The path of a trial from the command to the sweep's answer, and the benchmark."""
+"""The path of a trial from the command to the sweep's answer.
+
+These tests import no optional package except matplotlib.
+"""
 
 NOT_QUICK = (
     "algorithms/compressed",
@@ -65,17 +62,20 @@ NOT_QUICK = (
     "algorithms/test_reforming.py",
     "algorithms/test_resuming.py",
     "algorithms/test_sixteen_bit.py",
+    "algorithms/test_slowdowns.py",
     "algorithms/test_time_to_target.py",
     "unit/exchanges/gossip/test_scheduled_push_sum.py",
     "unit/exchanges/pairwise/test_staged_replicas.py",
     "unit/exchanges/sums/test_sum_replicas.py",
+    "unit/exchanges/test_codecs.py",
     "unit/fabric/gpu",
-    "unit/report/standard/test_throughput.py",
+    "unit/fabric/virtual/test_collective_cost.py",
+    "unit/fabric/virtual/test_slower_links.py",
     "unit/trace/test_merging.py",
     "unit/trial/groups",
     "unit/trial/scoring/test_model_saver.py",
     "unit/trial/scoring/test_snapshot_budget.py",
-    "unit/trial/standard/markers/test_marking.py",
+    "unit/trial/standard",
     "unit/trial/test_resume_probe.py",
     "unit/trial/test_update_cost.py",
 )
@@ -220,8 +220,8 @@ def add_derived_markers(item: pytest.Item) -> None:
     if is_core and "kind" in item.fixturenames:
         is_core = item.callspec.params["kind"] in CORE_ALGORITHMS
     is_quick = is_quick_file(item.path) and not is_slow and not is_expensive(item)
-    if is_contract and not is_core and "size" in item.fixturenames:
-        is_quick = is_quick and item.callspec.params["size"] == 3
+    if is_contract and not is_core:
+        is_quick = False
     sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
     applies = {
         "contract": is_contract,

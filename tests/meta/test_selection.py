@@ -212,9 +212,9 @@ def test_only_the_sample_omits_expensive_cases(run_pytest, option, expected):
     assert re.findall(r"::test_(\S+)", done.stdout) == expected.split(), done
 
 
-def test_the_quick_tier_has_every_folder_of_the_benchmark():
-    folders = list(selection.TESTS.glob("unit/**/standard"))
-    assert folders
+def test_the_quick_tier_has_the_selection_the_answer_and_the_figures():
+    names = "analysis/selection", "report/answer", "report/figures/key"
+    folders = [selection.TESTS / "unit" / name for name in names]
     for folder in folders:
         assert any(map(selection.is_quick_file, folder.rglob("test_*.py"))), folder
 
