@@ -68,6 +68,11 @@ def _describe_hours(
     if all(group.seconds is not None for group in groups):
         estimate = sum(count(group) * (group.seconds or 0) for group in groups) / 3600
     limit = sum(count(group) * group.max_hours for group in groups)
+    if estimate and estimate > limit:
+        return (
+            f"{_format_hours(estimate)} {unit}-hours estimated to finish, but the time "
+            f"limits allow {_format_hours(limit)} at most"
+        )
     return (
         f"{_format_hours(estimate)} {unit}-hours estimated, "
         f"{_format_hours(limit)} at most"

@@ -119,7 +119,7 @@ def parse_parameters(text: str) -> int:
         raise ConfigError(
             f"{text[:40]!r} is not a number of parameters from "
             f"{format_parameters(MIN_PARAMETERS)} to "
-            f"{format_parameters(MAX_PARAMETERS)}: write 7B, 350M or 1.5e9"
+            f"{format_parameters(MAX_PARAMETERS)}: write 25.6M, 1B or 1.5e9"
         )
     return round(count)
 

@@ -39,6 +39,8 @@ LOCK_WAIT_REASON = (
 )
 """Explanation of waiting in asynchronous algorithms that have no helper thread."""
 
+BUSY_PARTNER_REASON = "with large messages, an averaging waits for a partner's transfer"
+
 
 def check_synchronous_slowdown(
     summaries: Sequence[ConfigSummary],
@@ -209,7 +211,12 @@ def check_no_waiting(
     for summary in summaries:
         algorithm = facts_of(summary)
         accumulates = summary.group.first.trial.settings.get("accumulate", True)
-        if algorithm and algorithm.waits_for == "none" and accumulates:
+        if not (algorithm and algorithm.waits_for == "none" and accumulates):
+            continue
+        has_large_messages = summary.trial.factors.get("compute.parameters")
+        if algorithm.traffic == "pairs" and has_large_messages:
+            yield not_checked(summary, BUSY_PARTNER_REASON)
+        else:
             why = f"{LOCK_WAIT_REASON}; " if algorithm.in_turn else ""
             yield check_range(
                 summary,

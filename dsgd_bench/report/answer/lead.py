@@ -23,6 +23,8 @@ from dsgd_bench.report.tables.numbers import (
 MAX_NAMES = 5
 """Number of algorithms that a sentence lists before it counts the rest."""
 
+UNBEATEN = "nothing clearly beats the best all-reduce"
+
 
 def list_stated(headline: Column, columns: Sequence[Column]) -> list[Column]:
     """Return the headline, and the next largest gain at its size that has no doubts."""
@@ -45,10 +47,10 @@ def write_lead(headline: Column, columns: Sequence[Column]) -> str:
     rest = [x for x in _list_others(headline, columns) if x is not stated[-1]]
     unbeaten = [x.phrase for x in rest if _is_led_by_all_reduce(x.verdict)]
     if len(unbeaten) == len(rest) > 1:
-        sentences.append("In the other conditions, the best all-reduce wins or ties.")
+        sentences.append(f"In the other conditions, {UNBEATEN}.")
     elif 0 < len(unbeaten) < MAX_NAMES:
         conditions = join_names(unbeaten, "or")
-        sentences.append(f"With {conditions}, the best all-reduce wins or ties.")
+        sentences.append(f"With {conditions}, {UNBEATEN}.")
     if doubted := sum(bool(x.verdict.doubts) for x in columns if x is not headline):
         sentences.append(
             f"Do not rely on {pluralize(doubted, 'other column')} (see below)."

@@ -23,7 +23,7 @@ def test_parses_and_formats_counts(text, count, shown):
 
 @pytest.mark.parametrize("text", ["", "B", "7", "7GB", "-7B", "nan", "1e400", "1,5B"])
 def test_rejects_other_text(text):
-    with pytest.raises(ConfigError, match="write 7B, 350M"):
+    with pytest.raises(ConfigError, match=r"write 25\.6M, 1B"):
         model_size.parse_parameters(text)
 
 

@@ -6,9 +6,11 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.comparison import keeps_step
+from dsgd_bench.analysis.aggregation import group_runs, summarize
+from dsgd_bench.analysis.comparison import compare_configs, keeps_step
 from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
+from dsgd_bench.analysis.expectations.timing import check_no_waiting
 from tests.support.runs import synthetic, tuned_runs
 from tests.support.runs.expectation_studies import (
     ASYNC_SLOWDOWN,
@@ -142,6 +144,23 @@ def test_violation_fails_its_expectation(name, kind, violation):
     assert verdict_of(name, traces, subject=kind) == FAILS
     (answer,) = [a for key, a in results_by_name(traces).items() if key == name]
     assert all(finding.why for finding in answer.with_verdict(FAILS))
+
+
+def test_waiting_for_a_partners_large_message_fails_no_check():
+    traces = study_traces(["adpsgd", "adpsgd-shared", "dasgd"], factors=[1.0])
+    runs = []
+    for trace in traces.values():
+        wait(trace)
+        run = summarize(trace)
+        factors = {**run.trial.factors, "compute.parameters": 10**6}
+        runs.append(replace(run, trial=replace(run.trial, factors=factors)))
+    findings = check_no_waiting(compare_configs(group_runs(runs)))
+    verdicts = {x.subject.partition(",")[0]: x.verdict for x in findings}
+    assert verdicts == {
+        "adpsgd": NOT_CHECKED,
+        "adpsgd-shared": NOT_CHECKED,
+        "dasgd": FAILS,
+    }
 
 
 def test_straggler_expectations_need_a_slowdown():

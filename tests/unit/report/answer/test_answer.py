@@ -57,7 +57,7 @@ def test_the_first_sentence_compares_with_the_best_all_reduce(sweep):
     assert sweep.lead == (
         "On 8 nodes with one rank 10 times slower, DASGD is fastest, 2.00 times as"
         " fast as the best all-reduce; with one run each, this is not certain. With no"
-        " slowdown, the best all-reduce wins or ties."
+        " slowdown, nothing clearly beats the best all-reduce."
     )
 
 
