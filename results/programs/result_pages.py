@@ -3,9 +3,9 @@
     python results/programs/result_pages.py [--record] [PART ...]
 
 The commands of each part of results/parts.toml write its data files. The default is
-all parts, and ``pages`` selects none. The studies, input files and update rules behind
-each part are then recorded in results/sources.json, and the tables and figures are
-rewritten.
+all parts, and ``pages`` selects none. The commit, studies, input files and update rules
+behind each part are then recorded in results/sources.json, and the tables and figures
+are rewritten.
 
 A page requests a table with a comment that has the name of a function in `BLOCKS` and
 its arguments, followed by ``<!-- end -->``.
@@ -28,6 +28,7 @@ import accuracy
 import calibration
 import end_to_end
 import failures
+import large_messages
 import link_rates
 import papers
 import planted_faults
@@ -41,6 +42,7 @@ import time_to_loss
 from result_files import DATA, ROOT, output
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.host.provenance import git_commit
 
 PARTS = tomllib.loads((DATA / "parts.toml").read_text(encoding="utf-8"))
 SOURCES = DATA / "sources.json"
@@ -53,6 +55,7 @@ TABLES = [
         calibration,
         end_to_end,
         failures,
+        large_messages,
         papers,
         planted_faults,
         reduced_sweep,
@@ -113,15 +116,22 @@ def sources(name: str) -> dict[str, str]:
 
 
 def recorded_sources() -> dict[str, dict[str, str]]:
-    """Return the `sources` of each part at the time of its last measurement."""
+    """Return the commit and the `sources` of each part at its last measurement."""
     recorded: dict[str, dict[str, str]] = json.loads(SOURCES.read_bytes())
     return recorded
 
 
-def record(name: str) -> None:
-    """Record that a part's data files come from its current sources."""
-    text = json.dumps(recorded_sources() | {name: sources(name)}, indent=1)
+def record(name: str, commit: str) -> None:
+    """Record that a part's data files come from a commit, and its current sources."""
+    entry = {"commit": commit} | sources(name)
+    text = json.dumps(recorded_sources() | {name: entry}, indent=1)
     SOURCES.write_text(f"{text}\n", encoding="utf-8")
+
+
+def current_commit() -> str:
+    """Return the abbreviated commit of the checkout; empty outside Git."""
+    commit = git_commit()
+    return commit.hash[:8] if commit and commit.hash else ""
 
 
 def measure(name: str) -> bool:
@@ -167,8 +177,11 @@ def main() -> None:
         parser.error("--record needs the names of parts")
     failed = []
     for name in filter(PARTS.__contains__, arguments.parts or PARTS):
-        if arguments.record or measure(name):
-            record(name)
+        commit = current_commit()
+        if arguments.record:
+            record(name, recorded_sources().get(name, {}).get("commit", commit))
+        elif measure(name):
+            record(name, commit)
         else:
             failed.append(name)
     for path, text in current_pages().items():

@@ -20,12 +20,20 @@ def stale_parts():
         name: record | record.pop("due", {})
         for name, record in script.recorded_sources().items()
     }
+    for record in expected.values():
+        record.pop("commit", None)
     return [name for name in script.PARTS if expected.get(name) != script.sources(name)]
 
 
 def test_no_study_input_or_rule_has_changed_since_its_measurement():
     stale = stale_parts()
     assert not stale, f'run make results PARTS="{" ".join(stale)}"'
+
+
+def test_every_measured_part_records_its_commit():
+    for name, record in script.recorded_sources().items():
+        if record.keys() != {"due"}:
+            assert re.fullmatch("[0-9a-f]{8}", record["commit"]), name
 
 
 def test_a_new_rule_makes_only_the_parts_of_its_algorithm_stale(monkeypatch):
