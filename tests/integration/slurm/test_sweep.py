@@ -45,7 +45,8 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
     new_machine, submit, status, report = readme_block("dsgd-bench submit")
     run(new_study)
     run(new_machine)
-    run(submit, "--set=algorithm.kind=sgp", "--set=slowdown.kind=none")
+    small_model = "--parameters=20K", "--gradient-time=4ms"
+    run(submit, *small_model, "--set=algorithm.kind=sgp", "--set=slowdown.kind=none")
     wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
     assert re.search(r"3 +finished", run(status)), slurm.printed()
     run(report)

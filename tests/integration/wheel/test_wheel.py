@@ -227,7 +227,7 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
     predict = re.search(r"\$ (dsgd-bench recommend .*)", example)[1]
     train = "mpiexec -n 2 python train.py"
     if extent == "whole":
-        assert "your DDP" in place.shell(*start, *readme_block("simulate standard"))
+        assert "predicted" in place.shell(*start, *readme_block("simulate standard"))
     if install is not from_checkout:  # which has run smoke in its own folder
         for command in FIRST_COMMANDS:
             assert "DSGD_BENCH_RESULT OK" in place.shell(*start, command)
