@@ -3,7 +3,7 @@
 .PHONY: results leaderboard accuracy sample-factors show-gpu
 
 RESULTS_SCRIPT := results/programs/$(if $(QUICK),quick_results,result_pages).py
-results: install ## regenerate the manual's results; CPU-hours, or PARTS="smoke links", or QUICK=1
+results: install ## regenerate the manual's results; CPU-hours, or PARTS="sweep links", or QUICK=1
 	$(BIN)/python $(RESULTS_SCRIPT) $(PARTS)
 
 # Short for make results PARTS=NAME.

@@ -254,7 +254,5 @@ def draw() -> None:
     output_file.write(FIGURES / "accuracy.png", plot)
 
 
-TABLES = ()
-
 if __name__ == "__main__":
     (DATA / REAL_CLUSTERS).write_text(to_csv(compare()), encoding="utf-8")

@@ -4,7 +4,8 @@
 
 ``sweep`` runs one command on four emulated hosts at two link rates. ``ballast`` times
 steps with ballast and with a real model of its size on the slower links. Both need
-root. ``software`` times steps on this host's throttled links and in the simulator.
+root. ``software`` times steps on this host's throttled links and in the simulator,
+and ``full-size`` does so with ten times the bytes and the gradient time.
 The program resumes from build/large-messages.
 """
 
@@ -150,8 +151,22 @@ def measure_software() -> Iterator[Row]:
     yield from run_setup("software", "run", path)
 
 
+def measure_full_size() -> Iterator[Row]:
+    """Time steps of ResNet-50's length, in which shared cores matter less."""
+    path = write_study(
+        "full-size",
+        [32],
+        study={"ranks": 8, "budget": {"steps": 16}},
+        compute={"seconds": 0.087, "parameters": 25_600_000},
+        slowdown={"links": {"bandwidth": 2.5e9}},
+    )
+    yield from run_setup("simulated full-size", "simulate", path)
+    yield from run_setup("full-size", "run", path)
+
+
 PARTS = {
     "software": measure_software,
+    "full-size": measure_full_size,
     "ballast": measure_ballast,
     "sweep": measure_sweep,
 }
@@ -188,26 +203,33 @@ def two_networks_table() -> str:
     return markdown(["time to target (accumulation)", *setups], rows)
 
 
-def emulated_steps_table(part: str, reference: str) -> str:
-    """Return the step times of a part's emulation beside those of its `reference`."""
+STEP_COMPARISONS = {
+    "ballast, 4 hosts": ("ballast", "real", "4"),
+    "software links, 4 ranks": ("software", "simulated", "4"),
+    "software links, 8 ranks": ("software", "simulated", "8"),
+    "the same at full size": ("full-size", "simulated full-size", "8"),
+}
+"""Heading -> the part, the setup that it is compared with, and the ranks."""
+
+
+def emulated_steps_table() -> str:
+    """Return the step time of each emulation over that of its reference."""
     rows = []
     for name, form in FORMS.items():
-        expected, emulated = (
-            read_medians(part, PER_STEP, "ranks", setup=setup, algorithm=form["kind"])
-            for setup in (reference, part)
-        )
-        for ranks, seconds in expected.items():
-            times = [f"{1e3 * time:.1f}" for time in (seconds, emulated[ranks])]
-            rows.append([name, ranks, *times, f"{emulated[ranks] / seconds:.2f}"])
-    header = ["algorithm", "ranks", f"{reference} [ms]", f"{part} [ms]", "ratio"]
-    return markdown(header, rows)
+        cells = [name]
+        for part, reference, ranks in STEP_COMPARISONS.values():
+            where = {"algorithm": form["kind"], "ranks": ranks}
+            seconds = read_medians(part, PER_STEP, "setup", **where)
+            cells.append(f"{seconds[part] / seconds[reference]:.2f}")
+        rows.append(cells)
+    return markdown(["step time / reference", *STEP_COMPARISONS], rows)
 
 
 TABLES = two_networks_table, emulated_steps_table
 
 
 def main() -> None:
-    """Measure the given parts, write their data files and print their tables."""
+    """Measure the given parts, and write their data files."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", default=list(PARTS))
     parts = parser.parse_args().parts
@@ -221,12 +243,6 @@ def main() -> None:
             writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
             writer.writeheader()
             writer.writerows(rows)
-        if part == "sweep":
-            print(two_networks_table())
-        else:
-            print(
-                emulated_steps_table(part, "real" if part == "ballast" else "simulated")
-            )
 
 
 if __name__ == "__main__":

@@ -47,11 +47,9 @@ from dsgd_bench.host.provenance import git_commit
 PARTS = tomllib.loads((DATA / "parts.toml").read_text(encoding="utf-8"))
 SOURCES = DATA / "sources.json"
 
-MODULES = accuracy, speed
 TABLES = [
     table
     for each in (
-        *MODULES,
         calibration,
         end_to_end,
         failures,
@@ -61,6 +59,7 @@ TABLES = [
         reduced_sweep,
         sample_factors,
         slow_links,
+        speed,
         standard_results,
         sweep_results,
         time_to_loss,
@@ -186,7 +185,7 @@ def main() -> None:
             failed.append(name)
     for path, text in current_pages().items():
         path.write_text(text, encoding="utf-8")
-    for module in (*MODULES, link_rates):
+    for module in (accuracy, link_rates, speed):
         module.draw()
     if failed:
         sys.exit(f"the commands of {', '.join(failed)} failed: see the output above")

@@ -54,6 +54,12 @@ def test_unknown_duration_gives_no_estimate(submit_folder, slurm_control, capsys
     assert "warning" not in out
 
 
+def test_an_estimate_above_the_maximum_is_explained(submit_folder, capsys):
+    replace_in_file(submit_folder / "machine.toml", ("01:00:00", "00:03:00"))
+    run_submit("--dry-run", "--set=compute.seconds=3.6")
+    assert "to finish, but the time limits allow 0.9 at most" in capsys.readouterr().out
+
+
 def test_warns_if_a_group_exceeds_the_time_limit(submit_folder, slurm_control, capsys):
     # 114 s must fit into a job of 180 s minus a stop margin of 90 s
     replace_in_file(submit_folder / "machine.toml", ("01:00:00", "00:03:00"))
