@@ -19,6 +19,7 @@ UNTUNED_RATIO = 1.5
 class Tie(Enum):
     """The reasons for a tie, widest first; a value completes "tied, ..."."""
 
+    SAMPLES = "close enough that tuning could reverse the order"
     UNTUNED = f"within the factor {UNTUNED_RATIO:g} that tuning could reverse"
     SEEDS = "within the spread between seeds"
     SEARCH = f"within the {100 * TOLERANCE:g} % precision of the search"
@@ -42,8 +43,26 @@ def find_tie(
         error = _estimate_standard_error(winner, other)
         if error and log(ratio) <= SPREAD_FACTOR * error:
             return Tie.SEEDS
-    is_reversible = ratio < UNTUNED_RATIO and _could_gain(other, configs)
-    return Tie.UNTUNED if is_reversible else None
+    if _could_gain(other, configs):
+        return _find_untuned_tie(winner, other, ratio)
+    return None
+
+
+def _find_untuned_tie(
+    winner: ConfigSummary, loser: ConfigSummary, ratio: float
+) -> Tie | None:
+    """Return why tuning the loser could make up a ratio of times to target.
+
+    A pilot's rate is kept low for the other algorithms, so all-reduce is not charged
+    for the further samples that it needs at that rate.
+    """
+    if ratio < UNTUNED_RATIO:
+        return Tie.UNTUNED
+    has_pilot_rate = loser.trial.factors.get("optimizer.scaling") == "auto"
+    slower, faster = loser.group.time_per_epoch, winner.group.time_per_epoch
+    if not (loser.trial.is_all_reduce and has_pilot_rate and slower and faster):
+        return None
+    return Tie.SAMPLES if slower.value < UNTUNED_RATIO * faster.value else None
 
 
 def _estimate_standard_error(*pair: ConfigSummary) -> float:

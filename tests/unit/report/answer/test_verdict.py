@@ -40,6 +40,25 @@ def test_clear_lead_over_all_is_significant():
     assert "(statistically significant, 14 runs each)" in result.sentence
 
 
+@pytest.mark.parametrize(
+    ("loser", "epochs", "scaling", "is_tied"),
+    [
+        ("allreduce", 1.4, "auto", True),
+        ("allreduce", 1.0, "auto", False),
+        ("allreduce", 1.4, "linear", False),
+        ("dasgd", 1.4, "auto", False),
+    ],
+)
+def test_a_pilots_rate_gives_no_lead_in_samples_over_all_reduce(
+    loser, epochs, scaling, is_tied
+):
+    runs = []
+    for run in make_runs(loser, 1.8, epochs=epochs) + make_runs("adpsgd", 1.0):
+        factors = {**run.trial.factors, "optimizer.scaling": scaling}
+        runs.append(replace(run, trial=replace(run.trial, factors=factors)))
+    assert bool(single_verdict(runs).tied) == is_tied
+
+
 def test_few_runs_are_inconclusive():
     result = single_verdict(
         make_runs("allreduce", 2.0, 2.1, 2.2), make_runs("adpsgd", 1.0, 1.1, 1.2)
