@@ -185,9 +185,10 @@ class TrialGroup:
         if self.seconds <= self.max_starts * usable_seconds:
             starts = self.jobs
             restarts = math.ceil(self.seconds / self.jobs / usable_seconds) - 1
+            minutes = math.ceil((self.seconds / self.jobs + stop_margin) / 60)
             remedy = (
                 f"expect {pluralize(restarts, 'restart')} per job, or increase "
-                f"{self.batch.system}.time"
+                f"{self.batch.system}.time beyond {minutes} minutes"
             )
         else:
             starts = self.max_starts

@@ -11,6 +11,7 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.machine import UNSET
+from dsgd_bench.spec.own_batch import ACCUMULATION
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 
 ENV_SEPARATOR = ", environment "
@@ -89,7 +90,7 @@ def describe_trial(trial: Trial) -> str:
     slowdown_note += f", {failures_label(trial.failures)}" * trial.failures.is_active
     network_note = f", {trial.network.name or 'a network'}" if trial.network else ""
     ranks = f"{ranks_label(trial)}{network_note}{slowdown_note}"
-    if trial.compute.accumulation > 1:
+    if trial.compute.accumulation > 1 and ACCUMULATION not in trial.algorithm.settings:
         ranks += f", accumulation {trial.compute.accumulation}"
     env_note = ENV_SEPARATOR + env_label(trial.env) if trial.env else ""
     return f"{algorithm_label(trial)} on {ranks}, repeat {trial.repeat}{env_note}"

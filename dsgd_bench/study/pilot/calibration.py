@@ -78,8 +78,9 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     references, keys = list_references(study), open_settings.list_for_pilot(study)
     path = record.locate(setup.results / study.name, references, keys)
     chosen, subject = record.read(path), "An earlier pilot"
+    previous = None
     if chosen is None:
-        subject = "The pilot"
+        subject, previous = "The pilot", record.find_previous_target(path)
         for cost in plan.estimate_costs(structs.replace(study, trials=(*references,))):
             if cost.task:
                 setup.announce(f"Data: {cost.task}.")
@@ -91,6 +92,11 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     setup.announce(f"{subject} chose these lines. Write your own to replace them:")
     for line in _describe_choices(chosen, references[0]):
         setup.announce(line)
+    if previous is not None and chosen.target_loss not in (None, previous):
+        setup.announce(
+            "The target has changed with the study. To compare with earlier trials on "
+            f"the same data, add --set=measure.target.loss={previous}"
+        )
     budget, ranks = references[0].budget, references[0].ranks
     is_per_rank = budget.steps or budget.samples_per_rank
     if is_per_rank and any(trial.mpi_ranks < ranks for trial in study.trials):

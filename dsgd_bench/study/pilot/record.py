@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -65,6 +66,16 @@ def read(path: Path) -> PilotRecord | None:
         raise TraceError(
             f"{path} cannot be read ({error}): delete it to repeat the pilot"
         ) from None
+
+
+def find_previous_target(path: Path) -> float | None:
+    """Return the target of the latest other readable record beside `path`, if any."""
+    with suppress(OSError, TraceError):
+        others = [other for other in path.parent.glob("*.json") if other != path]
+        for other in sorted(others, key=lambda file: -file.stat().st_mtime_ns):
+            if (record := read(other)) and record.target_loss is not None:
+                return record.target_loss
+    return None
 
 
 def write(path: Path, record: PilotRecord) -> None:

@@ -73,7 +73,8 @@ def test_warns_if_a_group_exceeds_the_time_limit(submit_folder, slurm_control, c
         ("cores_per_rank", "restarts = 1\ncores_per_rank"),
     )
     run_submit("--dry-run")
-    assert "expect 1 restart per job, or increase slurm.time" in capsys.readouterr().out
+    remedy = "expect 1 restart per job, or increase slurm.time beyond 4 minutes"
+    assert remedy in capsys.readouterr().out
 
 
 def test_rejects_a_machine_without_a_batch_system(submit_folder, slurm_control, capsys):

@@ -51,13 +51,14 @@ def key_lines(plan: Plan, width: int = sys.maxsize, ddp_batch: int = 0) -> list[
     if plan.method.is_baseline:
         return _model_lines(plan.method)
     rule = _find_rule(plan.method)
-    factor = rule.clip_factor(plan.global_batch, ddp_batch or plan.global_batch)
+    ddp_batch = ddp_batch or plan.global_batch
+    factor = rule.clip_factor(plan.global_batch, ddp_batch)
     factor = float(f"{factor:.3g}")
     threshold = DDP_MAX_GRAD_NORM * (factor if _has_frozen(plan.method) else 1)
     note = rule.clipping_warning
     if rule.scales_clipping:
         note = f"Clip at DDP's threshold to pretrain, and at {factor:g} times that"
-        note += " to fine-tune."
+        note += f" to fine-tune, if DDP takes {ddp_batch:,} tokens per step."
     comments = textwrap.wrap(
         note, max(width, MIN_CODE_WIDTH), initial_indent="# ", subsequent_indent="# "
     )

@@ -72,6 +72,15 @@ def test_other_sizes_repeats_and_conditions_share_the_choice(pilots):
     assert len(pilots) == 1
 
 
+@pytest.mark.usefixtures("pilots")
+def test_a_new_target_is_announced_with_the_previous_one():
+    first, second = [], []
+    calibrated(announce=first.append)
+    calibrated("optimizer.lr=3", announce=second.append)
+    assert "has changed" not in " ".join(first)
+    assert second[-1].endswith("--set=measure.target.loss=0.0")
+
+
 def test_other_data_models_and_optimizers_get_a_new_pilot(pilots):
     calibrated()
     write_table(seed=1)

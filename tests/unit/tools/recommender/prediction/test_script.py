@@ -43,7 +43,7 @@ def test_only_fine_tuning_with_local_adams_raises_the_threshold(kind, factor, fr
     if factor > 1:
         shown = " ".join(script.key_lines(plan, ddp_batch=ddp_batch))
         assert f"max_grad_norm={names['MAX_GRAD_NORM']})" in shown
-        assert "12 times that to fine-tune" in shown
+        assert f"12 times that to fine-tune, if DDP takes {ddp_batch:,} tokens" in shown
 
 
 def test_only_an_unedited_script_is_replaced(tmp_path):
