@@ -43,13 +43,15 @@ BUDGET_FACTOR = 1.45
 
 GRADIENT_SECONDS, LINK_BYTES_PER_SECOND = 0.004, 10e9 / 8
 
-TRANSFER_RATIOS = {"small": 0.002, "large": 0.47, "slow": 1.88, "fast": 0.024}
-"""Transfer time over gradient time: the digits at 10 Gbit/s, and ResNet-50 with 16 bits
-at 10, 2.5 and 200 Gbit/s."""
-
-SHARED_CORE_RANKS, LATE_BROADCAST_GRADIENTS = 8, 1.2
-"""The default size usually shares cores, where DASGD is over twice as stale as in the
-simulator. Its search on that size lets a broadcast last this many gradients or more."""
+TRANSFER_RATIOS = {
+    "small": search_table.SMALL_RATIO,
+    "large": 0.47,
+    "slow": 1.88,
+    "fast": 0.024,
+    "late": search_table.LATE_RATIO,
+}
+"""Transfer time over gradient time: the digits at 10 Gbit/s, ResNet-50 with 16 bits at
+10, 2.5 and 200 Gbit/s, and the delays of shared cores."""
 
 PLAIN = ("allreduce", "sgp", "adpsgd", "odsgd-colocated", "dasgd", "independent")
 OVERLAPPED = ("allreduce", "osgp", "adpsgd-shared", "odsgd-colocated", "dasgd")
@@ -79,7 +81,7 @@ class Outcome(NamedTuple):
 
 def list_tasks(ranks: int, messages: str) -> Iterator[Task]:
     """Yield the searches for one size and one of the `TRANSFER_RATIOS`."""
-    is_plain = messages == "small"
+    is_plain = messages in ("small", "late")
     if ranks == 1 and not is_plain:  # one rank has no forms
         return
     forms = product([1], PLAIN) if is_plain else product([1, 2, 4], OVERLAPPED)
@@ -91,8 +93,6 @@ def list_tasks(ranks: int, messages: str) -> Iterator[Task]:
 def build_trial(task: Task, warmup: float, epochs: float) -> Trial:
     """Return the trial that a task simulates; both lengths are in epochs."""
     ratio = task.transfer_ratio or TRANSFER_RATIOS["small"]
-    if task.kind == "dasgd" and task.ranks == SHARED_CORE_RANKS:
-        ratio = max(ratio, LATE_BROADCAST_GRADIENTS / (task.ranks - 1))
     wire_bytes = round(ratio * GRADIENT_SECONDS * LINK_BYTES_PER_SECOND)
     problem, count = search_table.PROBLEM, task.accumulation
     tables = {

@@ -28,6 +28,10 @@ SETTINGS: dict[str, Table] = {"odsgd-colocated": {"warmup": 5}}
 MODEL_BYTES, SMALL_RATIO = 9640, 0.002
 """The size of the model, and its transfer ratio at 10 Gbit/s and 4 ms per gradient."""
 
+SHARED_CORE_RANKS, LATE_RATIO = 8, 0.17
+"""The default size often shares cores on MPI, which delays small messages. With this
+ratio, a simulated broadcast on that size lasts a little longer than a gradient."""
+
 FIRST_SEED = 2**62
 
 

@@ -95,10 +95,13 @@ def find_search(trial: Trial) -> Search | None:
     ratio = known_ratio or search_table.SMALL_RATIO
     if known_ratio is None and trial.compute.parameters:
         ratio = ASSUMED_RATIOS.get(accumulation, SLOWEST_RATIO)
+    may_be_late = known_ratio is None and ratio == search_table.SMALL_RATIO
 
     def distance(search: Search) -> tuple[float, bool, float]:
         size_distance = abs(math.log(_compare_batches(trial, search)))
-        delays = search_fit.compare_delays(trial, ratio, search.transfer_ratio)
+        is_late = may_be_late and search.ranks == search_table.SHARED_CORE_RANKS
+        assumed = search_table.LATE_RATIO if is_late else ratio
+        delays = search_fit.compare_delays(trial, assumed, search.transfer_ratio)
         return size_distance, search.accumulation != accumulation, delays
 
     # All-reduce's models depend only on the global batch.
