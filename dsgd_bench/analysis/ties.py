@@ -15,11 +15,15 @@ SPREAD_FACTOR = 1.5
 UNTUNED_RATIO = 1.5
 """Lead that an algorithm can make up by getting a learning rate of its own."""
 
+STALE_WINNER_RATIO = 2.0
+"""The same at a pilot's rate, against a winner that applies others' stale gradients.
+Such a winner is close to its highest stable rate, so tuning helps it least."""
+
 
 class Tie(Enum):
     """The reasons for a tie, widest first; a value completes "tied, ..."."""
 
-    SAMPLES = "close enough that tuning could reverse the order"
+    PILOT = "close enough that tuning could reverse the order"
     UNTUNED = f"within the factor {UNTUNED_RATIO:g} that tuning could reverse"
     SEEDS = "within the spread between seeds"
     SEARCH = f"within the {100 * TOLERANCE:g} % precision of the search"
@@ -58,11 +62,15 @@ def _find_untuned_tie(
     """
     if ratio < UNTUNED_RATIO:
         return Tie.UNTUNED
-    has_pilot_rate = loser.trial.factors.get("optimizer.scaling") == "auto"
-    slower, faster = loser.group.time_per_epoch, winner.group.time_per_epoch
-    if not (loser.trial.is_all_reduce and has_pilot_rate and slower and faster):
+    if loser.trial.factors.get("optimizer.scaling") != "auto":
         return None
-    return Tie.SAMPLES if slower.value < UNTUNED_RATIO * faster.value else None
+    slower, faster = loser.group.time_per_epoch, winner.group.time_per_epoch
+    if loser.trial.is_all_reduce and slower and faster:
+        ratio = min(ratio, slower.value / faster.value)
+    facts = winner.trial.facts
+    averages = facts and facts.traits & {"consensus", "push-sum", "identical"}
+    limit = UNTUNED_RATIO if averages else STALE_WINNER_RATIO
+    return Tie.PILOT if ratio < limit else None
 
 
 def _estimate_standard_error(*pair: ConfigSummary) -> float:

@@ -41,19 +41,22 @@ def test_clear_lead_over_all_is_significant():
 
 
 @pytest.mark.parametrize(
-    ("loser", "epochs", "scaling", "is_tied"),
+    ("winner", "loser", "epochs", "scaling", "is_tied"),
     [
-        ("allreduce", 1.4, "auto", True),
-        ("allreduce", 1.0, "auto", False),
-        ("allreduce", 1.4, "linear", False),
-        ("dasgd", 1.4, "auto", False),
+        ("adpsgd", "allreduce", 1.4, "auto", True),
+        ("adpsgd", "allreduce", 1.0, "auto", False),
+        ("adpsgd", "allreduce", 1.4, "linear", False),
+        ("adpsgd", "dasgd", 1.4, "auto", False),
+        ("dasgd", "allreduce", 1.0, "auto", True),
+        ("odsgd-colocated", "sgp", 1.0, "auto", True),
+        ("dasgd", "allreduce", 1.0, "linear", False),
     ],
 )
-def test_a_pilots_rate_gives_no_lead_in_samples_over_all_reduce(
-    loser, epochs, scaling, is_tied
+def test_a_pilots_rate_gives_no_lead_that_tuning_could_reverse(
+    winner, loser, epochs, scaling, is_tied
 ):
     runs = []
-    for run in make_runs(loser, 1.8, epochs=epochs) + make_runs("adpsgd", 1.0):
+    for run in make_runs(loser, 1.8, epochs=epochs) + make_runs(winner, 1.0):
         factors = {**run.trial.factors, "optimizer.scaling": scaling}
         runs.append(replace(run, trial=replace(run.trial, factors=factors)))
     assert bool(single_verdict(runs).tied) == is_tied
