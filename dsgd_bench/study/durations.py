@@ -30,12 +30,25 @@ SLOW_GRADIENT_SECONDS = 0.02
 MPI_OVERHEAD_SECONDS = 0.5
 """Time for the set-up and the trace of a trial on ranks that are reused."""
 
+TRACE_SECONDS = 0.7
+"""CPU time to write the trace of a simulated trial, and to report on it."""
+
+STOPPED_BUDGET = 0.6
+"""Mean fraction of the budget after which a trial stops at its target."""
+
 
 def estimate_trials(trials: Sequence[Trial]) -> list[float | None]:
-    """Return `estimate_trial` for each trial, building each problem only once."""
+    """Return the seconds of each trial and its trace, building each problem once."""
     order = sorted(range(len(trials)), key=lambda index: repr(trials[index].problem))
-    estimates = {index: estimate_trial(trials[index]) for index in order}
+    estimates = {index: _estimate_with_trace(trials[index]) for index in order}
     return [estimates[index] for index in range(len(trials))]
+
+
+def _estimate_with_trace(trial: Trial) -> float | None:
+    seconds = estimate_trial(trial)
+    if seconds is None or trial.network is None:
+        return seconds
+    return seconds + TRACE_SECONDS
 
 
 def estimate_trial(trial: Trial, *, is_search: bool = False) -> float | None:
@@ -60,7 +73,7 @@ def _estimate(trial: Trial, *, is_search: bool) -> float | None:
     cost = plan.estimate_cost(trial)
     steps = trial.ranks * (cost.max_steps or 0.0)
     if trial.measure.stop_at_target and not is_search:
-        steps *= tuning_cost.USED_BUDGET
+        steps *= STOPPED_BUDGET
     computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
     evaluating = evaluation * _count_evaluations(cost, is_search=is_search)
     if trial.network is not None:
