@@ -13,6 +13,7 @@ from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.spec.own_batch import list_replaced_keys
+from dsgd_bench.spec.trial import format_bit_rate
 
 LARGE_MESSAGES, THROTTLED = "large messages", "throttled"
 
@@ -94,7 +95,8 @@ def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
     for verdict in verdicts:
         rivals = [config.trial for config in verdict.configs]
         trial = min(rivals, key=lambda rival: len(list_replaced_keys(rival.factors)))
-        settings = labels.format_settings(trial.factors, keys)
+        rates = {key: format_bit_rate(rate) for key, rate in _read_rates(trial, keys)}
+        settings = labels.format_settings({**trial.factors, **rates}, keys)
         slowdown = slowdowns[trial.slowdown]
         if has_large_condition and labels.PARAMETERS_KEY in trial.factors:
             settings = ", ".join(filter(None, (settings, LARGE_MESSAGES)))
@@ -105,8 +107,20 @@ def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
 
     # The largest size is the most likely to have every condition.
     largest_first = sorted(columns, key=lambda column: -column.size)
+    largest_first.sort(key=lambda column: _read_rates(column.trial, keys))
     order = [column.condition for column in largest_first]
     return sorted(columns, key=lambda x: (order.index(x.condition), x.size))
+
+
+def _read_rates(trial: TrialInfo, keys: Sequence[str]) -> list[tuple[str, float]]:
+    """Return the network's bandwidths among `keys`, in bit/s."""
+    return [
+        (key, rate)
+        for key in keys
+        if key.startswith("network.")
+        and key.endswith(".bandwidth")
+        and (rate := trial.factors.get(key))
+    ]
 
 
 def choose_headline(columns: Sequence[Column]) -> Column:
