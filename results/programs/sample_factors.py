@@ -18,6 +18,7 @@ from dsgd_bench.tools.sample_factors import published
 WORK = ROOT / "build" / "sample-factors"
 
 STUDIES = "reference", "reference-scale", "reference-large"
+MAIN_WORKERS = 8
 
 
 def read_rows(name: str = "reference") -> list[Row]:
