@@ -22,64 +22,37 @@ SEED_VARIABLE = "DSGD_BENCH_TEST_SEED"
 """An integer that selects another sample."""
 
 QUICK = (
-    "algorithms",
+    "algorithms/test_adpsgd_forms.py",
+    "algorithms/test_contracts.py",
+    "algorithms/test_dasgd.py",
+    "algorithms/test_end_to_end.py",
+    "algorithms/test_odsgd.py",
+    "algorithms/test_sgp.py",
     "integration/cli/test_run.py",
-    "integration/cli/test_simulate.py",
     "unit/algorithms",
     "unit/analysis/metrics",
     "unit/analysis/selection",
-    "unit/analysis/stats",
     "unit/analysis/test_winners.py",
     "unit/config/test_reused_searches.py",
-    "unit/config/test_shipped_sweep.py",
-    "unit/config/validation/test_checks.py",
-    "unit/exchanges",
-    "unit/fabric",
+    "unit/exchanges/collective/test_bucketed_allreduce.py",
+    "unit/exchanges/gossip/test_push_sum.py",
+    "unit/exchanges/servers/test_parameter_server.py",
     "unit/report/answer",
     "unit/report/figures/key",
-    "unit/report/test_command_sequences.py",
     "unit/slowdowns",
-    "unit/spec",
     "unit/study/ranks/test_rank_launcher.py",
-    "unit/trace",
-    "unit/trial",
+    "unit/trace/test_reader.py",
+    "unit/trace/test_time_to_target.py",
+    "unit/trial/test_ballast.py",
+    "unit/trial/test_run.py",
+)    "unit/trial",
 )
-"""The path of a trial from the command to the sweep's answer.
+"""The core algorithms, and the path from the command to the sweep's answer.
 
 These tests import no optional package except matplotlib.
 """
 
-NOT_QUICK = (
-    "algorithms/compressed",
-    "algorithms/gossip",
-    "algorithms/local_steps",
-    "algorithms/servers",
-    "algorithms/test_accumulation.py",
-    "algorithms/test_algorithm_mutants.py",
-    "algorithms/test_contract_mutants.py",
-    "algorithms/test_own_update.py",
-    "algorithms/test_pauses.py",
-    "algorithms/test_reforming.py",
-    "algorithms/test_resuming.py",
-    "algorithms/test_sixteen_bit.py",
-    "algorithms/test_slowdowns.py",
-    "algorithms/test_time_to_target.py",
-    "unit/exchanges/gossip/test_scheduled_push_sum.py",
-    "unit/exchanges/pairwise/test_staged_replicas.py",
-    "unit/exchanges/sums/test_sum_replicas.py",
-    "unit/exchanges/test_codecs.py",
-    "unit/fabric/gpu",
-    "unit/fabric/virtual/test_collective_cost.py",
-    "unit/fabric/virtual/test_slower_links.py",
-    "unit/trace/test_merging.py",
-    "unit/trial/groups",
-    "unit/trial/scoring/test_model_saver.py",
-    "unit/trial/scoring/test_snapshot_budget.py",
-    "unit/trial/standard",
-    "unit/trial/test_resume_probe.py",
-    "unit/trial/test_update_cost.py",
-)
-"""The parts of `QUICK` that are left to CI: rival algorithms, and expensive files."""
+and expensive files."""
 
 GUARDS = (
     "integration/compat/test_formats.py",
@@ -157,7 +130,7 @@ def is_within(path: Path, *names: str) -> bool:
 
 
 def is_quick_file(path: Path) -> bool:
-    return is_within(path, *QUICK) and not is_within(path, *NOT_QUICK)
+    return is_within(path, *QUICK)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -129,7 +129,7 @@ def test_emulated_gpus_cannot_skip_in_hosted_jobs_even_of_forks(monkeypatch):
 
 
 def test_selection_names_only_existing_paths_and_algorithms():
-    paths = *selection.QUICK, *selection.NOT_QUICK, *selection.CORE_FILES
+    paths = *selection.QUICK, *selection.CORE_FILES
     paths += selection.GUARDS
     assert not [path for path in paths if not (selection.TESTS / path).exists()]
     assert set(selection.CORE_ALGORITHMS) <= set(ALGORITHMS)
