@@ -157,8 +157,8 @@ def missing_value_error(name: str, position: str, cell: str = "") -> ConfigError
     """Return the error for a missing value, which may be spelled as `cell`."""
     spelling = f" ({quote(cell)})" if cell else ""
     return ConfigError(
-        f"has a missing value{spelling} at {position} in column {quote(name)}: fill it "
-        "in, delete the row, or add the column to problem.drop"
+        f"has a missing value{spelling} at {position} in column {quote(name)}: fill in "
+        "all missing values, delete their rows, or add their columns to problem.drop"
     )
 
 
