@@ -45,14 +45,11 @@ QUICK = (
     "unit/trace/test_time_to_target.py",
     "unit/trial/test_ballast.py",
     "unit/trial/test_run.py",
-)    "unit/trial",
 )
 """The core algorithms, and the path from the command to the sweep's answer.
 
 These tests import no optional package except matplotlib.
 """
-
-and expensive files."""
 
 GUARDS = (
     "integration/compat/test_formats.py",
