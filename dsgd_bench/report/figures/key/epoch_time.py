@@ -49,10 +49,12 @@ def _count_factors(series: Cells) -> int:
 
 
 def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
-    """Draw the seconds per epoch of each algorithm, over the ideal ones."""
+    """Draw the seconds per epoch of each algorithm, over the predicted ones."""
     (axes,), (panel,) = all_axes, panels
     factors = np.geomspace(1.0, slowdown_factor(panel[-1]), 40)
-    for ideal in _predict_seconds(panel, factors):
+    if predicted := _predict_seconds(panel, factors):
+        waiting, ideal = predicted
+        axes.plot(factors, waiting, "--", label="if all wait", **GUIDE_STYLE)
         axes.plot(factors, ideal, label="ideal", **GUIDE_STYLE)
     plot_estimates(
         axes, panel, cells, slowdown_factor, lambda x: x.config.group.time_per_epoch
@@ -94,7 +96,7 @@ def describe(panels: Panels, _cells: Cells) -> str:
     """Return the caption."""
     text = "Time per epoch against the factor of the slowdown."
     if _predict_seconds(panels[0], np.ones(1)):
-        text += " The ideal lines apply if all workers wait for it, and if none does."
+        text += " Gray lines count only gradients; ideally, no worker waits."
     return text + describe_bars(panels)
 
 
