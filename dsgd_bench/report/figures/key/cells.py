@@ -148,18 +148,23 @@ def at_largest_size(cells: Cells) -> Cells:
 
 
 def choose_panels(conditions: Sequence[Cells]) -> list[Cells]:
-    """Return up to `MAX_PANELS` conditions: the headline, and each kind's strongest."""
+    """Return up to `MAX_PANELS` conditions: the headline, then one of each kind."""
     by_kind: dict[object, list[int]] = {}
     for index, (cell, *_) in enumerate(conditions):
         kind = None if cell.is_undisturbed else cell.trial.factors.get("slowdown.kind")
         by_kind.setdefault((cell.settings, kind), []).append(index)
-    strongest = [
-        max(indices, key=lambda index: slowdown_factor(conditions[index][0]))
-        for indices in by_kind.values()
-    ]
 
-    def preference(index: int) -> tuple[bool, bool]:
-        return not any(x.is_headline for x in conditions[index]), index not in strongest
+    def importance(index: int) -> tuple[bool, float]:
+        cells = conditions[index]
+        return any(x.is_headline for x in cells), slowdown_factor(cells[0])
+
+    examples = [max(indices, key=importance) for indices in by_kind.values()]
+
+    def preference(index: int) -> tuple[bool, bool, bool]:
+        is_headline, factor = importance(index)
+        kind = next(indices for indices in by_kind.values() if index in indices)
+        is_weaker = any(importance(other)[1] > factor for other in kind)
+        return not is_headline, index not in examples, is_weaker
 
     chosen = sorted(range(len(conditions)), key=preference)[:MAX_PANELS]
     return [conditions[index] for index in sorted(chosen)]

@@ -83,8 +83,8 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
             )
         axes.set_title(f"{panel[0].size_label}, {panel[0].condition}")
         axes.set(
-            xlabel="updates that a gradient missed",
-            ylabel="gradients that missed\nat least as many [%]",
+            xlabel="age of a gradient [updates]",
+            ylabel="gradients at least\nthis old [%]",
         )
         add_note(axes, remarks)
 
