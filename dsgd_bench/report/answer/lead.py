@@ -109,18 +109,19 @@ def _describe_result(winner: ConfigSummary, verdict: Verdict) -> str:
 
     verb = "tie as the fastest" if verdict.tied else "is fastest"
     result = f"{join_algorithms(verdict.leaders)} {verb}{per_epoch}"
+    subject = f"{winner.name} " if verdict.tied else ""
+    timed = f"{result}, {subject}at {time}"
     if lead is None:
-        return f"{result}, at {time}"
+        return timed
     rival = "the best all-reduce" if verdict.beats_all_reduce else lead.over.name
     if median_seconds(lead.over) == inf:
         has_diverged = describe_outcome(lead.over) == DIVERGED
         outcome = "diverges" if has_diverged else "misses the target"
-        return f"{result}, at {time}, and {rival} {outcome}"
+        return f"{timed}, and {rival} {outcome}"
     if lead.speedup is None:
-        return f"{result}, at {time}, ahead of {rival}"
+        return f"{timed}, ahead of {rival}"
     if lead.speedup < 1.01:
         return f"{result}, but less than 1 % ahead of {rival}"
-    subject = f"{winner.name} " if verdict.tied else ""
     return f"{result}, {subject}{format_number(lead.speedup)} times as fast as {rival}"
 
 

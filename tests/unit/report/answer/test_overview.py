@@ -116,7 +116,7 @@ def test_short_report_fits_its_width(sweep, columns, name):
 @pytest.mark.parametrize(
     ("times", "words"),
     [
-        ((1.0, 1.0), "tie as the fastest"),
+        ((1.0, 1.0), "tie as the fastest, all-reduce at"),
         ((1.0, None), "misses the target"),
         ((1.0, "diverged"), "all-reduce diverged at an untuned rate"),
         ((1.0, "crashed"), "no other result to compare"),
