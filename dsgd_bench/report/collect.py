@@ -470,7 +470,7 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
         if missing := pending.read(folder):
             return (
                 f"no trial in {folder} has finished, and {pending.describe(missing)}:"
-                " wait for queued jobs (dsgd-bench status), or run or submit the study"
+                " run or submit the study, unless dsgd-bench status shows a queued job"
             )
     if reasons := [reason for study in studies for _, reason in study.omitted]:
         return (

@@ -133,7 +133,8 @@ def summarize(descriptions: Iterable[str]) -> list[str]:
     by_ranks: dict[int, Counter[str]] = {}
     for description in descriptions:
         if match := _DESCRIPTION.match(description):
-            by_ranks.setdefault(int(match["ranks"]), Counter())[match["algorithm"]] += 1
+            kind = match["algorithm"].partition(", ")[0]  # commas also precede options
+            by_ranks.setdefault(int(match["ranks"]), Counter())[kind] += 1
     phrases = []
     for ranks, counts in sorted(by_ranks.items()):
         named = [f"{name} ({count})" for name, count in sorted(counts.items())]

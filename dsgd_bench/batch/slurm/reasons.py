@@ -6,6 +6,7 @@ from contextlib import suppress
 from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.batch.slurm.commands import one_line, run_command
 from dsgd_bench.batch.slurm.sbatch_output import BY_SIZE
+from dsgd_bench.batch.states import PENDING
 from dsgd_bench.errors import LaunchError
 
 REMEDIES = {
@@ -26,15 +27,17 @@ REMEDIES = {
 _REASON = re.compile(r"\bJobState=\S+ Reason=(.*?)(?= \w+=|$)", re.MULTILINE)
 
 
-def explain(record: JobRecord, *, is_pending: bool) -> str:
+def explain(record: JobRecord, state: str) -> str:
     """Return Slurm's reason for the state of a job; empty if it gives none."""
     reasons = _query_reasons(record)
+    if state == "cancelled":  # Slurm keeps the reason for which the job was waiting
+        reasons = list(filter(_find_remedy, reasons))
     if not reasons:
         return ""
     text = f"Slurm's reason is {one_line(', '.join(reasons))}"
     for reason in reasons:
         if remedy := _find_remedy(reason):
-            cancel = f"run `scancel {record.job}` and " if is_pending else ""
+            cancel = f"run `scancel {record.job}` and " if state == PENDING else ""
             return f"{text}; {remedy}, then {cancel}submit again"
     return text
 

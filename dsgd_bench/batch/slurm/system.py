@@ -64,7 +64,7 @@ class Slurm:
     def explain_state(self, record: JobRecord, state: str) -> str:
         if not record.job or state in (states.RUNNING, states.GONE, "completed"):
             return ""
-        return reasons.explain(record, is_pending=state == states.PENDING)
+        return reasons.explain(record, state)
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         clusters = f" --clusters={record.cluster}" if record.cluster else ""

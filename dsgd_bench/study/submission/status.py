@@ -40,7 +40,7 @@ STATE_EXPLANATIONS = {
     "unreadable": (
         "the trace is damaged: remove the trial's folder, then run or submit again"
     ),
-    "missing": "never run, rejected or interrupted; run or submit starts them",
+    "missing": "no result or checkpoint; run or submit starts them",
 }
 """Trial state -> explanation for the user; empty if the name is self-explanatory."""
 

@@ -126,3 +126,9 @@ def test_a_long_list_of_missing_trials_names_only_the_ranks():
     trials = [f"kind-{k} on {n} ranks, repeat 0" for n in (2, 4, 8) for k in range(7)]
     clause = pending.describe(dict(enumerate(trials)))
     assert clause == "21 trials are missing, on 2 ranks, on 4 ranks and on 8 ranks"
+
+
+def test_the_forms_of_an_algorithm_are_missing_under_one_name():
+    forms = "osgp", "osgp, bfloat16", "osgp, bfloat16, accumulation 2"
+    descriptions = [f"{form} on 4 ranks, repeat 0" for form in forms]
+    assert pending.summarize(descriptions) == ["on 4 ranks: osgp (3)"]

@@ -48,6 +48,15 @@ def test_accounting_gives_only_lasting_reasons(
     assert len(read_notes()) == count
 
 
+@pytest.mark.parametrize(("reason", "count"), [("BadConstraints", 1), ("Resources", 0)])
+def test_a_cancelled_job_has_only_lasting_reasons(
+    read_notes, slurm_control, reason, count
+):
+    (slurm_control / "queue").write_text("101|CANCELLED\n")
+    (slurm_control / "known").write_text(f"JobState=CANCELLED Reason={reason}\n")
+    assert len(read_notes()) == count
+
+
 def test_a_job_that_was_submitted_again_needs_no_reason(read_notes, slurm_control):
     (slurm_control / "queue").write_text("101|FAILED\n")
     (slurm_control / "known").write_text("JobState=FAILED Reason=BadConstraints\n")
