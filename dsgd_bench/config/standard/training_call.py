@@ -169,9 +169,9 @@ def format_sampler(
 
 def _choose_all_reduce(settings: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     """Return the algorithm and settings that a sampler turns into the balanced form."""
-    if settings.get("buckets"):
-        return OVERLAPPED_BASELINE, settings
-    return BASELINE, {key: value for key, value in settings.items() if key != "buckets"}
+    kind = OVERLAPPED_BASELINE if settings.get("buckets") else BASELINE
+    unused = ALGORITHMS[BALANCED].settings.keys() - ALGORITHMS[kind].settings.keys()
+    return kind, {key: value for key, value in settings.items() if key not in unused}
 
 
 def _is_in_lockstep(facts: Facts) -> bool:

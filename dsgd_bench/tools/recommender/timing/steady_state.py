@@ -14,7 +14,7 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
-from dsgd_bench import problems
+from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.comparison import REFERENCE
@@ -28,6 +28,7 @@ from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Problem
 from dsgd_bench.spec.benchmark import rounds_to_settle
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
 from dsgd_bench.study.simulation import build_world
@@ -150,17 +151,32 @@ def measure_trial(trial: Trial) -> SteadyState:
     problem = problems.make(trial.problem, trial.seed)
     nbytes = trial.network.wire_bytes or problem.dimension * problem.dtype.itemsize
     if ALGORITHMS[trial.algorithm.kind].balances:
-        # Time AllReduce-SGD with the gradient times that balancing arrives at.
-        batch, settings = trial.problem.batch, dict(trial.algorithm.settings)
-        limit = settings.pop("max_batch", None)
-        shares = np.array(divide_batch(batch * trial.ranks, 1 / samples.means, limit))
-        kind = REFERENCE
-        if buckets := settings.pop("buckets", 0):
-            kind, settings = OVERLAPPED_BASELINE, {"buckets": buckets}
-        trial = structs.replace(trial, algorithm=AlgorithmSpec(kind, settings))
-        samples = replace(samples, seconds=samples.seconds * shares[:, None] / batch)
+        trial, samples = _as_all_reduce(trial, samples)
     payload, overheads = Payload(nbytes, nbytes), np.zeros(trial.ranks)
     return measure(trial, Work(payload, samples, overheads, problem=problem))
+
+
+def _as_all_reduce(
+    trial: Trial, samples: GradientSamples
+) -> tuple[Trial, GradientSamples]:
+    """Return plain all-reduce, with the gradient times that balancing arrives at."""
+    batch, settings = trial.problem.batch, dict(trial.algorithm.settings)
+    total, limit = batch * trial.ranks, settings.pop("max_batch", None)
+    if settings.pop(DROP_STRAGGLERS, False):
+        shares = np.ones(trial.ranks)
+        stragglers = list(slowdowns.slow_ranks(trial.slowdown, trial.ranks))
+        shares[stragglers] = 1e-6  # the time shares divide by each gradient time
+        shares *= total / shares.sum()
+    else:
+        shares = np.array(divide_batch(total, 1 / samples.means, limit))
+    if buckets := settings.pop("buckets", 0):
+        algorithm = AlgorithmSpec(OVERLAPPED_BASELINE, {"buckets": buckets})
+    else:
+        algorithm = AlgorithmSpec(REFERENCE, settings)
+    seconds = samples.seconds * shares[:, None] / batch
+    return structs.replace(trial, algorithm=algorithm), replace(
+        samples, seconds=seconds
+    )
 
 
 def measure(trial: Trial, work: Work) -> SteadyState:

@@ -1,6 +1,9 @@
 """The text of the printed call; `torch.ranks.loop_advice` executes it."""
 
-from dsgd_bench.config.standard.benchmark_forms import FORMS
+import pytest
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.standard.benchmark_forms import BALANCED_FORM, FORMS
 from dsgd_bench.config.standard.training_call import format_training_call
 
 
@@ -15,3 +18,14 @@ def test_a_call_warns_of_collectives_only_if_the_ranks_take_unequal_steps():
         text = "\n".join(format_training_call(form, 32, 4, has_sampler=True))
         assert ("all_reduce(loss)" in text) == (form.row in ("adpsgd", "dasgd")), form
         assert "all_reduce(loss)" not in "".join(format_training_call(form, 32, 4))
+
+
+@pytest.mark.parametrize("buckets", [0, 4])
+def test_a_balanced_call_passes_on_no_setting_of_the_balancing(buckets):
+    defaults = {
+        key: value
+        for key, (_, value) in ALGORITHMS[BALANCED_FORM.kind].settings.items()
+    }
+    form = BALANCED_FORM._replace(settings=defaults | {"buckets": buckets})
+    text = "\n".join(format_training_call(form, 32, 4))
+    assert [key for key in defaults if f"{key}=" in text] == ["buckets"] * bool(buckets)

@@ -1,6 +1,7 @@
 """The throughput of the trials of short runs."""
 
 import pytest
+from msgspec import structs
 
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.short_runs import throughput
@@ -19,6 +20,22 @@ def test_straggler_sets_the_pace_of_workers_that_wait(tmp_path):
     rates = [each.throughput for each in timings]
     assert rates == pytest.approx([1.0, 1.0, 3.25, 2.0], rel=0.1)
     assert timings[2].shares["injected"] == pytest.approx(3 / 4 / 4, abs=0.04)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("buckets", [0, 2])
+@pytest.mark.parametrize(("is_dropped", "rate"), [(False, 2.0), (True, 3.0)])
+def test_every_form_of_balancing_has_a_throughput(buckets, is_dropped, rate):
+    requested = Conditions(4, bytes=1000, gradient_time=1.0, slow=4.0)
+    [trial] = short_trials(requested, "allreduce-balanced")
+    settings = {
+        **trial.algorithm.settings,
+        "buckets": buckets,
+        "drop_stragglers": is_dropped,
+    }
+    algorithm = structs.replace(trial.algorithm, settings=settings)
+    timing = throughput.time_trial(structs.replace(trial, algorithm=algorithm))
+    assert timing.throughput == pytest.approx(rate, rel=0.1), timing.error
 
 
 def test_run_includes_an_exchange_after_local_steps():
