@@ -3,6 +3,7 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
+A last one repeats the largest size on MPI often enough for the test of significance.
 A second call with the same FOLDER resumes.
 """
 
@@ -27,22 +28,28 @@ TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
 
+TESTED_RANKS, TESTED_SEEDS = 8, 9
+"""The size of the answer's headline, and its number of seeds on MPI."""
+
 CONTROL = name_kind("independent")
 
 Record = dict[str, object]
+
+
+def train(command: str, results: Path, seeds: int, *options: str) -> None:
+    """Run those trials of the first seeds that `results` lacks."""
+    options += "--results", str(results), "--set", f"study.repeats={seeds}"
+    process = subprocess.run(["dsgd-bench", command, "sweep", *options], check=False)
+    if process.returncode != TARGET_MISSED:
+        process.check_returncode()
 
 
 def add_seed(command: str, results: Path, seed: int) -> float:
     """Run the trials of one more seed, unless they have run; return their seconds."""
     record = results / f"seconds-{seed}.txt"
     if not record.exists():
-        options = "--results", str(results), "--set", f"study.repeats={seed + 1}"
         started = time.monotonic()
-        process = subprocess.run(
-            ["dsgd-bench", command, "sweep", *options], check=False
-        )
-        if process.returncode != TARGET_MISSED:
-            process.check_returncode()
+        train(command, results, seed + 1)
         record.write_text(str(time.monotonic() - started), encoding="utf-8")
     return float(record.read_text(encoding="utf-8"))
 
@@ -50,6 +57,8 @@ def add_seed(command: str, results: Path, seed: int) -> float:
 def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     """Return the time to target of each trial, and the duration of each command."""
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
+    if command == "run":
+        train(command, results, TESTED_SEEDS, "--ranks", str(TESTED_RANKS))
     report = read_report(results / "sweep")
     answer = "\n".join(report.format_body(80, is_full=False))
     answer = answer.replace(f" --results {results}", "")  # in a printed command
@@ -95,12 +104,14 @@ def write_records(name: str, records: list[Record]) -> None:
 
 
 def sweep_errors() -> str:
-    """Return the simulator's errors, between the medians over the seeds.
+    """Return the simulator's errors, between the medians over the same seeds.
 
     Large messages are left out, because the two commands send them at different rates.
     """
     cells: dict[tuple[str, ...], dict[str, list[float]]] = {}
     for row in read_rows(TIMES):
+        if int(row["seed"]) >= SEEDS["simulate"]:
+            continue
         if row["row"] != CONTROL and LARGE_MESSAGES not in row["condition"]:
             cell = cells.setdefault(
                 (row["row"], row["algorithm"], row["ranks"], row["condition"]), {}
