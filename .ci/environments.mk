@@ -61,15 +61,19 @@ $(VENV)/pyvenv.cfg: setup.cfg
 packages extension: export PIP_COMPILE := 0
 packages extension: export PYTHONDONTWRITEBYTECODE :=
 
+# These are compiled beside the C kernels, or the first report would do so on a single core.
+FIRST_IMPORTS := h5py, jinja2, rich.table, matplotlib.figure, matplotlib.backends.backend_svg
+
 packages: $(VENV)/pyvenv.cfg
 	@echo "Installing dsgd-bench$(EXTRAS:%=[%])" $(PACKAGES)
 	@DSGD_BENCH_EXTENSION=skip $(INSTALL_LOCK) $(PIP) install --quiet \
 	    --no-warn-script-location $(PIP_COPY) $(PACKAGES) --editable ".$(EXTRAS:%=[%])"
 	@$(ENSURE_PIP)
 	@$(BIN)/python -m compileall -q -x '/(pytorch|testing|tools)/' dsgd_bench
+	@$(BIN)/python -c "import $(FIRST_IMPORTS)" 2>/dev/null || true
 
 # The build may fail, for example without a compiler, so an outdated binary is removed first.
-# The compilers yield to pip, which can use only one core and would otherwise finish last.
+# The compilers yield to pip, which can use only one core and could otherwise finish last.
 extension: $(VENV)/pyvenv.cfg
 	@for binary in $(EXTENSION); do \
 	    test -z "$$(find $(EXTENSION_SOURCES) -newer "$$binary" 2>/dev/null)" || rm "$$binary"; \
