@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.c_compiler import needs_compiler
+from tests.support.c_compiler import can_build_extensions, needs_compiler
 from tests.support.manual import (
     INSTALLATION,
     README,
@@ -223,6 +223,9 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
         "export OMP_NUM_THREADS=1",
         f". {shlex.quote(str(environment))}/bin/activate",
     )
+    if can_build_extensions() and not is_sample():  # see `wheel`
+        check = "from dsgd_bench.arrays.compiled import load_error; exit(load_error())"
+        place.shell(*start, f"python -c '{check}'")
     example = (ROOT / "docs/how-to/recommend.md").read_text()
     predict = re.search(r"\$ (dsgd-bench recommend .*)", example)[1]
     train = "mpiexec -n 2 python train.py"
