@@ -183,8 +183,8 @@ def check_missing(context: WarningContext) -> Iterator[str]:
     """Name the trials that were requested or submitted, but have not started."""
     if missing := context.collected.missing:
         yield (
-            f"The study is incomplete: {pending.describe(missing)}. Wait for queued"
-            " jobs (dsgd-bench status), or run or submit the study again."
+            f"The study is incomplete: {pending.describe(missing)}. Unless dsgd-bench"
+            " status lists queued jobs, run or submit the study again."
         )
 
 
