@@ -24,7 +24,7 @@ from typing import NamedTuple, NoReturn
 
 from dsgd_bench.host import environment, processes
 from dsgd_bench.io import machine_faults, printing
-from dsgd_bench.io.trial_folder import INTERRUPTED, TrialFolder
+from dsgd_bench.io.trial_folder import INTERRUPTED, UNWRITTEN_REASON, TrialFolder
 from dsgd_bench.study.ranks import crash_output
 
 EXIT_INTERRUPTED = 130
@@ -220,7 +220,7 @@ class _Supervisor:
                 trial.folder.fail(f"{INTERRUPTED}: {name} ended the job")
             # Launchers also send SIGTERM after a failure, which has its own message.
             is_external = (
-                not trial.folder.has_failed if trial else number == signal.SIGINT
+                not _has_failed(trial.folder) if trial else number == signal.SIGINT
             )
             if is_external and not environment.launcher_rank():
                 printing.print_stderr(
@@ -258,6 +258,14 @@ class _Supervisor:
         if crash_output.TIMEOUT_HEADER.encode() in self._tail:
             return f"{self._name} hung in native code: its stack trace is in the output"
         return f"{self._name} exited with status {status} during the trial"
+
+
+def _has_failed(folder: TrialFolder) -> bool:
+    """Return `TrialFolder.has_failed`, once another rank has written its reason."""
+    deadline = time.monotonic() + GRACE_SECONDS
+    while folder.reason == UNWRITTEN_REASON and time.monotonic() < deadline:
+        time.sleep(0.01)
+    return folder.has_failed
 
 
 def _count_oom_kills() -> int:
