@@ -142,6 +142,8 @@ def add(
         ids = set(map(trial_id, filter(is_expected, command.list_trials())))
         if not ids <= latest_ids:
             earlier.append(command.restrict(ids))
+    if not line.isprintable():  # it could not be pasted, and need not be valid UTF-8
+        line = ""
     write(folder, [*earlier, structs.replace(latest, line=line)])
 
 

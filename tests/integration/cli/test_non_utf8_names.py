@@ -10,6 +10,7 @@ import pytest
 from dsgd_bench import cli
 from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import LaunchError
+from dsgd_bench.trace import command_record
 from tests.support.paths import ROOT
 
 JOBS = ROOT / "jobs"
@@ -93,6 +94,13 @@ def test_non_utf8_argument_gives_no_traceback(command, name):
         if option == "--set":
             assert "is not UTF-8" in output
             assert output.count("\n") == 1
+
+
+def test_a_non_utf8_command_line_is_recorded_as_unknown(command):
+    command("run", "study.toml", "--results", LATIN1_NAME)
+    (recorded,) = command_record.read(Path(LATIN1_NAME, "study"))
+    assert recorded.configurations
+    assert not recorded.line
 
 
 def test_rejects_a_non_utf8_study_name(command):
