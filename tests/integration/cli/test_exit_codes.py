@@ -27,7 +27,7 @@ def test_exit_code_is_0_at_the_target_and_4_otherwise(dsgd_bench):
     study = dsgd_bench.study()
     reached = dsgd_bench("run", study, "--set", REACHED)
     assert (reached.returncode, result_status(reached)) == (0, "OK")
-    assert "all pass" in reached.stdout
+    assert "FOM trials_invalid 0 count" in reached.stdout
     assert re.search(r"^FOM time_to_target\[adpsgd,\S+\] 0 s$", reached.stdout, re.M)
 
     missed = dsgd_bench("run", study, "--set", MISSED)

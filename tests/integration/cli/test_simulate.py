@@ -31,7 +31,7 @@ def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     first = dsgd_bench(*argv)
     assert first.returncode in (0, 4), first.stderr
     assert "simulating all trials on ethernet-10" in first.stdout
-    assert "smoke, simulated" in first.stdout
+    assert "(Simulated.)" in first.stdout
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
     result = folders(results)
@@ -46,7 +46,7 @@ def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     again = dsgd_bench(*argv)
     assert again.returncode == first.returncode, again.stderr
     assert {f: (f / "trace.h5").stat().st_mtime_ns for f in result} == written
-    report = dsgd_bench("report", results)
+    report = dsgd_bench("report", results, "--verbose")
     assert report.returncode == 0, report.stderr
     assert "smoke, simulated" in report.stdout
     assert "all pass" in report.stdout
