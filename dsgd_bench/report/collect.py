@@ -22,6 +22,7 @@ from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.selection.folder import (
     AbsentTrial,
     list_unusable,
+    read_missing,
     select_in_folder,
     separate_repeated_seeds,
 )
@@ -467,7 +468,7 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
     if not folder.exists():
         return f"{folder} does not exist: {remedy}"
     with suppress(TraceError, OSError):
-        if missing := pending.read(folder):
+        if missing := read_missing(folder):
             return (
                 f"no trial in {folder} has finished, and {pending.describe(missing)}:"
                 " run or submit the study, unless dsgd-bench status shows a queued job"

@@ -1,7 +1,7 @@
 """The selection among the trials of one study folder, and its trials without a run."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -81,28 +81,19 @@ def select_in_folder(
     study = rows[0].trial.study if rows else folder.name
     known: dict[str, Trial] = {}
 
-    def describe(trial: Trial, *, is_largest_only: bool = False) -> Candidate:
+    def describe(trial: Trial) -> TrialInfo:
         info = trial_info(trial, study)
         known[info.id] = trial
         if info.id in runs:
             info = replace(info, nodes=runs[info.id].trial.nodes)
-        plugins = {digest: source.place for digest, source in trial.sources.items()}
-        return Candidate(info, plugins, is_largest_only)
+        return info
 
-    requests = []
-    for command in reversed(command_record.read(folder)):
-        candidates = [
-            describe(trial, is_largest_only=entry.is_largest_only)
-            for entry in command.configurations
-            for trial in entry.list_trials()
-            if bool(trial.network) == is_simulated
-        ]
-        if candidates:
-            requests.append(Request(candidates, command.settings, command.zipped))
+    requests = _read_requests(folder, describe, is_simulated=is_simulated)
     unrecorded = []
     for place, name in ids.items():
         if name not in known and (trial := read_trial(place)):
-            stored = StoredTrial(place, describe(trial), trial.nodes, runs.get(name))
+            candidate = Candidate(describe(trial), _locate_plugins(trial))
+            stored = StoredTrial(place, candidate, trial.nodes, runs.get(name))
             unrecorded.append(stored)
     requests += infer_requests(unrecorded)
 
@@ -124,6 +115,51 @@ def select_in_folder(
     missing = {x: naming.describe_trial(known[x]) for x in selected if x not in folders}
     left_out = frozenset(known.keys() - selected.keys())
     return Selection(left_out, tuple(without_run), missing)
+
+
+def list_withdrawn(folder: Path) -> set[str]:
+    """Return the ids of the trials that only commands with earlier settings request.
+
+    No trace is read, and a damaged record of commands withdraws nothing.
+    """
+    withdrawn: set[str] = set()
+    for is_simulated in False, True:
+        with suppress(TraceError):
+            requests = _read_requests(
+                folder, lambda x: trial_info(x, folder.name), is_simulated=is_simulated
+            )
+            if len(requests) > 1:
+                ids = {x.trial.id for request in requests for x in request.candidates}
+                withdrawn |= ids - {trial.id for trial in select_trials(requests)}
+    return withdrawn
+
+
+def read_missing(folder: Path) -> dict[str, str]:
+    """Return the trials of `pending.read` that belong to the latest settings."""
+    listed = pending.read(folder)
+    withdrawn = list_withdrawn(folder) if listed else ()
+    return {name: text for name, text in listed.items() if name not in withdrawn}
+
+
+def _read_requests(
+    folder: Path, describe: Callable[[Trial], TrialInfo], *, is_simulated: bool
+) -> list[Request]:
+    """Return the recorded commands, with the latest one first."""
+    requests = []
+    for command in reversed(command_record.read(folder)):
+        candidates = [
+            Candidate(describe(trial), _locate_plugins(trial), entry.is_largest_only)
+            for entry in command.configurations
+            for trial in entry.list_trials()
+            if bool(trial.network) == is_simulated
+        ]
+        if candidates:
+            requests.append(Request(candidates, command.settings, command.zipped))
+    return requests
+
+
+def _locate_plugins(trial: Trial) -> dict[str, str]:
+    return {digest: source.place for digest, source in trial.sources.items()}
 
 
 def _explain_absence(folder: TrialFolder | None, *, is_pending: bool) -> AbsenceReason:

@@ -82,12 +82,13 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _warn_about_missing_trials(folders: Sequence[Path]) -> None:
     """Name the requested trials that have not started, which the bundle lacks."""
+    from dsgd_bench.analysis.selection.folder import read_missing
     from dsgd_bench.trace import pending, trials
 
     studies = {trial.path.parent for folder in folders for trial in trials.find(folder)}
     for study in sorted(studies):
         with suppress(TraceError):
-            if missing := pending.read(study):
+            if missing := read_missing(study):
                 printing.print_stderr(
                     f"dsgd-bench: warning: {study} is incomplete, and so is its "
                     f"bundle: {pending.describe(missing)}"

@@ -1,6 +1,7 @@
 """Status of the trials and batch jobs of a study."""
 
 import re
+import shlex
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -8,12 +9,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from dsgd_bench.analysis.selection.folder import list_withdrawn
 from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import has_earlier_rule, trial_id, unhashed_id
 from dsgd_bench.config.standard.benchmark_forms import BALANCED, FORMS
 from dsgd_bench.errors import AccessError, LaunchError, TraceError
+from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import (
     INTERRUPTED,
     TrialFolder,
@@ -155,7 +158,8 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     folder : Path
         Results of one study.
     study : Study, optional
-        Selects the trials; by default all that were requested or have a folder.
+        Selects the trials; by default all that were requested or have a folder,
+        except those with earlier settings that nothing will continue.
 
     Raises
     ------
@@ -197,11 +201,43 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
             trial_folder.name, set()
         )
         _add_trial(status, name, description, trial_folder, jobs)
+    if study is None:
+        _leave_out_withdrawn(status)
+    elif "missing" in status.counts:
+        _mention_other_trials(status, index, _index_stored_trials(folder, job_records))
     status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):
         _add_due_confirmations(status, index)
     return status
+
+
+def _leave_out_withdrawn(status: StatusSummary) -> None:
+    """Remove the idle trials that the latest command would not run, and count them."""
+    withdrawn = list_withdrawn(status.folder) & status.trials.keys()
+    idle_states = TrialOutcome.MISSING, TrialOutcome.STOPPED, INTERRUPTED
+    idle = {name for name in withdrawn if status.trials[name][1] in idle_states}
+    for name in idle:
+        del status.trials[name]
+        status.epochs.pop(name, None)
+    if counted := Counter(status.trials[name][1] for name in withdrawn - idle):
+        counts = ", ".join(f"{n} {state}" for state, n in sorted(counted.items()))
+        status.notes += (f"counted above, but with earlier settings: {counts}",)
+    if idle:
+        count = pluralize(len(idle), "unfinished trial")
+        status.notes += (f"not counted: {count} with earlier settings",)
+
+
+def _mention_other_trials(
+    status: StatusSummary, shown: "TrialIndex", stored: "TrialIndex"
+) -> None:
+    """Add a note if the folder was filled with other options than those of `status`."""
+    places = {folder for _, folder in shown.values()}
+    if any(folder not in places for _, folder in stored.values()):
+        status.notes += (
+            "the folder has trials with other options or settings; to see them, run: "
+            f"dsgd-bench status {shlex.quote(str(status.folder))}",
+        )
 
 
 def _explain_job_states(status: StatusSummary) -> Iterator[str]:
@@ -265,10 +301,11 @@ def _count_weaker_trials(descriptions: Iterable[str]) -> int:
 
 
 def _have_all_ended(folder: Path, job_records: dict[Path, records.JobRecord]) -> bool:
-    """Return whether the jobs have no trial left to run."""
+    """Return whether the jobs have no trial with the latest settings left to run."""
     ended = TrialOutcome.FINISHED, TrialOutcome.OMITTED
     places = _index_stored_trials(folder, job_records)
     submitted = {name for record in job_records.values() for name in record.trials}
+    submitted -= list_withdrawn(folder)
     return all(x in places and places[x][1].outcome in ended for x in submitted)
 
 

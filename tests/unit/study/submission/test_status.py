@@ -168,3 +168,39 @@ def test_training_loop_with_a_recent_shard_is_running(tmp_path, monkeypatch):
     write_loop(tmp_path)
     monkeypatch.setattr(status, "LOOP_IDLE_SECONDS", 7200.0)
     assert status.read_status(tmp_path).counts == {"running": 1}
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+@pytest.mark.parametrize(
+    ("change", "current", "earlier"),
+    [
+        ("--gradient-time=1ms", 6, 6),
+        ("--set=optimizer.lr=0.003", 6, 6),
+        ("--set=study.ranks=2", 9, 0),
+        ("--set=algorithm.kind=sgp", 12, 0),
+    ],
+)
+def test_a_corrected_study_misses_no_trial_with_earlier_settings(
+    submit_folder, slurm_control, capsys, *, change, current, earlier, is_cancelled
+):
+    run_submit()
+    if is_cancelled:
+        (slurm_control / "queue").write_text("101|CANCELLED\n102|CANCELLED\n")
+    run_submit(change)
+    found = status.read_status(submit_folder / "results/study")
+    assert len(found.trials) == current + earlier * (not is_cancelled)
+    assert ("missing" in found.counts) == (is_cancelled and not earlier)
+    note = "6 unfinished trials" if is_cancelled else "earlier settings: 6 queued"
+    assert (note in "".join(found.notes)) == bool(earlier)
+    assert dispatch.main(["report", "results/study"]) == cli.USAGE_ERROR
+    assert f"and {current} trials are missing" in capsys.readouterr().err
+
+
+def test_a_study_file_without_the_submitted_options_points_to_the_folder(
+    submit_folder, slurm_control, capsys
+):
+    run_submit("--gradient-time=1ms")
+    capsys.readouterr()
+    for options in [], ["--gradient-time=1ms"]:
+        assert dispatch.main(["status", "study.toml", *options]) == 0
+        assert ("status results/study" in capsys.readouterr().out) == (not options)
