@@ -447,8 +447,8 @@ def _analyze(collected: CollectedTrials) -> StudyReport:
     selected = StudyReport.of(collected.selection)
     others = pluralize(len(study.states) - len(selected.states), "trial")
     text = (
-        f"The answer leaves out {others} with earlier settings. Repeat their command"
-        " to return to them, or compare values in one command with --set KEY=A,B."
+        f"The answer leaves out {others} with earlier settings. Run those settings"
+        " again to return to them, or compare values in one command with --set KEY=A,B."
     )
     warnings = (*selected.warnings, ReportWarning("left-out", text))
     return replace(study, selection=replace(selected, warnings=warnings))

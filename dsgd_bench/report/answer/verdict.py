@@ -234,7 +234,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     ranks = max((v.configs[0].trial.ranks for v in controlled), default=0)
     largest = [v for v in controlled if v.configs[0].trial.ranks == ranks]
     affected = [(v, config) for v in largest if (config := v.competitive_control)]
-    if not affected:
+    if not affected or ranks == 1:  # one rank has nobody to communicate with
         return ""
     first, control = affected[0]
     places = [

@@ -207,6 +207,12 @@ def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned)
     assert warning.startswith("This workload does not need communication") == warned
 
 
+def test_a_single_rank_gets_no_control_warning():
+    runs = make_runs("allreduce", 1.0) + make_runs("independent", 1.0)
+    runs = [replace(run, trial=replace(run.trial, ranks=1)) for run in runs]
+    assert not verdict.control_warning(decide(runs))
+
+
 def test_control_warning_names_the_affected_conditions():
     results = decide(
         make_runs("allreduce", 1.0),

@@ -362,3 +362,12 @@ def test_a_resubmitted_job_has_time_to_confirm_finished_conditions(submit_folder
     (rest,) = submit.plan_submission(submission).groups
     assert finished_seconds > 0
     assert rest.seconds == pytest.approx(whole.seconds - finished_seconds)
+
+
+def test_a_gradient_time_that_trips_the_watchdog_may_lack_its_unit(
+    submit_folder, slurm_control, capsys
+):
+    long_steps = "--set=compute.accumulation=40"
+    run_submit("--gradient-time=10", long_steps, expected=cli.USAGE_ERROR)
+    assert "give --gradient-time 10ms" in capsys.readouterr().err
+    run_submit("--gradient-time=10ms", long_steps)
