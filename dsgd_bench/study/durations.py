@@ -12,6 +12,7 @@ from threadpoolctl import threadpool_limits
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.host import provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
@@ -106,7 +107,7 @@ def _isolate_problem(trial: Trial) -> Trial:
     return Trial(
         ranks=1,
         seed=trial.seed,
-        algorithm=AlgorithmSpec("allreduce"),
+        algorithm=AlgorithmSpec(BASELINE),
         problem=structs.replace(trial.problem, batch=trial.rank_batch),
         budget=BudgetSpec(),
         measure=MeasureSpec(sample=trial.measure.sample),

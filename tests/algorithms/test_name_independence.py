@@ -17,7 +17,6 @@ from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.metrics.step_time import nic_traffic_ratio
 from dsgd_bench.analysis.verification.invariants import verify_trace
-from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.host.links import HostLinks
@@ -42,51 +41,6 @@ COPY = "under-another-name"
 RANKS, FACTORS = 4, (1.0, 5.0)
 NETWORK = AdversarialNetwork(latency=20e-6, bandwidth=1e8)
 LINKS = HostLinks(("a", "b", "c", "d"), 1e6, {})
-EXCEPTIONS = {
-    ("bench", "adpsgd"),
-    ("bench", "adpsgd-waitfree"),
-    ("bench", "allreduce"),
-    ("bench", "allreduce-compressed"),
-    ("bench", "dasgd"),
-    ("bench", "diloco"),
-    ("bench", "dpsgd-atc"),
-    ("bench", "localsgd"),
-    ("bench", "powersgd"),
-    ("bench", "sgp"),
-    ("probe", "allreduce"),
-    ("pytorch", "allreduce"),
-    ("sample_factors", "diloco"),
-    ("compat", "allreduce"),
-    *(("compat", former) for former in ALGORITHM_NAMES),
-    ("compat", "adpsgd-quantized"),
-    ("compat", "allreduce-compressed"),
-    ("compat", "choco"),
-    ("compat", "ef21"),
-    ("compat", "sgp-compressed"),
-    ("compat", "sparta"),
-}
-"""Allowed (package, name) pairs.
-
-``bench tuning`` and ``bench loop`` take algorithms as their workloads. `probe` measures
-the MPI operation of that name, and `pytorch` has a default algorithm. The published
-runs in `sample_factors` are evidence for one named algorithm. `compat` lists the former
-names of that function, of three algorithms, and of the settings of the compressing
-algorithms.
-"""
-
-NAME_TABLES = {
-    "compat/released_settings.py",
-    "pytorch/elastic/restarts.py",
-    "config/standard/benchmark_forms.py",
-    "report/display_names.py",
-    "report/export/records.py",
-    "report/standard/failed_rows.py",
-    "report/tables/losers.py",
-    "tools/papers/convergence_runs.py",
-    "tools/sample_factors/published_gossip.py",
-}
-"""Files that list built-in algorithms: the core ones, those with known settings or
-display names, or those whose state is known to survive an elastic restart."""
 
 
 @pytest.fixture
@@ -175,26 +129,6 @@ def test_renamed_copy_takes_same_steps(
     for one, other in zip(work("dpsgd"), work(COPY), strict=True):
         np.testing.assert_array_equal(one.models, other.models)
         assert one.bytes_submitted == other.bytes_submitted
-
-
-@pytest.mark.slow
-def test_algorithm_names_occur_only_in_their_package() -> None:
-    """This applies to code only; messages and documentation may name any algorithm."""
-    package = Path(dsgd_bench.__file__).parent
-    result = []
-    for path in sorted(package.rglob("*.py")):
-        name = path.relative_to(package).as_posix()
-        if name in NAME_TABLES:
-            continue
-        subpackage = name.removeprefix("tools/").partition("/")[0]
-        for node in nodes_of(path):
-            if not isinstance(node, ast.Constant):
-                continue
-            named = subpackage != "algorithms" and node.value in ALGORITHMS
-            if named and (subpackage, node.value) not in EXCEPTIONS:
-                place = f"{path.relative_to(package)}:{node.lineno}"
-                result.append(f"{place}: {node.value!s}")
-    assert result == []
 
 
 @pytest.mark.slow

@@ -31,6 +31,9 @@ OVERLAPPED_KINDS = {
     "sgp": "osgp",
 }
 
+SAME_MODELS = {OVERLAPPED_BASELINE: "allreduce", BALANCED: "allreduce"}
+"""Algorithms that take the steps of another one, and share its searches."""
+
 BUCKETS = 8
 
 

@@ -12,6 +12,7 @@ from msgspec import structs
 from dsgd_bench.config import identity, sweep, tuned
 from dsgd_bench.config.rivals import forms, search_fit, search_table
 from dsgd_bench.config.rivals.search_table import Search
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
@@ -28,9 +29,6 @@ DEFAULTS: Table = {
     MOMENTUM: 0.3,
 }
 """The open values of a trial to which no search applies."""
-
-SAME_MODELS = {"allreduce-bucketed": "allreduce", "allreduce-balanced": "allreduce"}
-"""Algorithms that take the steps of another one, and share its searches."""
 
 NEUTRAL_SETTINGS = {
     *("kind", "rule", "buckets", "bucket_bytes"),
@@ -89,7 +87,7 @@ def without_search(trial: Trial) -> Trial:
 
 def find_search(trial: Trial) -> Search | None:
     """Return the search of a trial's form with the nearest size, and then network."""
-    kind = SAME_MODELS.get(trial.algorithm.kind, trial.algorithm.kind)
+    kind = forms.SAME_MODELS.get(trial.algorithm.kind, trial.algorithm.kind)
     accumulation = trial.compute.accumulation
     known_ratio = search_fit.find_transfer_ratio(trial, search_table.MODEL_BYTES)
     ratio = known_ratio or search_table.SMALL_RATIO
@@ -109,7 +107,7 @@ def find_search(trial: Trial) -> Search | None:
         search
         for search in search_table.read_searches()
         if search.kind == kind
-        and (search.accumulation == accumulation or kind == "allreduce")
+        and (search.accumulation == accumulation or kind == BASELINE)
     ]
     return min(searches, key=distance, default=None)
 

@@ -14,6 +14,7 @@ from msgspec import structs
 from dsgd_bench.config import networks, open_settings, read_study, sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.problems.base import extras_of
 from dsgd_bench.problems.datafiles.settings import is_regression
@@ -57,7 +58,7 @@ def list_references(study: Study) -> list[Trial]:
     head: Table = tables["study"][0]
     ranks = int(np.max(head["reference_ranks"]))
     tables["study"] = head | {"ranks": ranks, "reference_ranks": ranks}
-    tables["algorithm"] = {"kind": "allreduce"}
+    tables["algorithm"] = {"kind": BASELINE}
     trials = read_study(Study(study.name, study.path, (), tables=tables)).trials
     return sorted(trials, key=trial_id)
 

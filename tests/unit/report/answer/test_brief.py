@@ -108,7 +108,7 @@ def test_simulate_prints_the_short_report_on_a_terminal(tmp_path, command):
     words = ("simulate", tmp_path / "tiny.toml", "--results", tmp_path / "results")
     status, lines = command(*words)
     assert (status, machine_lines(lines)) == (0, [])
-    assert "Times are simulated" in " ".join(" ".join(lines).split())
+    assert "(Simulated.)" in " ".join(lines)
     piped = command(*words, terminal=False)[1]
     assert machine_lines(command(*words, "--fom")[1]) == machine_lines(piped) != []
 

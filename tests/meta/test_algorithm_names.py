@@ -1,0 +1,78 @@
+"""Code outside the algorithms' package relies on their facts, not on their names."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
+from tests.support.syntax_trees import nodes_of
+
+EXCEPTIONS = {
+    ("bench", "adpsgd"),
+    ("bench", "adpsgd-waitfree"),
+    ("bench", "allreduce"),
+    ("bench", "allreduce-compressed"),
+    ("bench", "dasgd"),
+    ("bench", "diloco"),
+    ("bench", "dpsgd-atc"),
+    ("bench", "localsgd"),
+    ("bench", "powersgd"),
+    ("bench", "sgp"),
+    ("probe", "allreduce"),
+    ("spec", "allreduce"),
+    ("pytorch", "allreduce"),
+    ("sample_factors", "diloco"),
+    ("compat", "allreduce"),
+    *(("compat", former) for former in ALGORITHM_NAMES),
+    ("compat", "adpsgd-quantized"),
+    ("compat", "allreduce-compressed"),
+    ("compat", "choco"),
+    ("compat", "ef21"),
+    ("compat", "sgp-compressed"),
+    ("compat", "sparta"),
+}
+"""Allowed (package, name) pairs.
+
+``bench tuning`` and ``bench loop`` take algorithms as their workloads. `probe` and
+`spec` mean the MPI operation of that name, and `pytorch` has a default algorithm. The
+published runs in `sample_factors` are evidence for one named algorithm. `compat` lists
+the former names of that function, of three algorithms, and of the settings of the
+compressing algorithms.
+"""
+
+NAME_TABLES = {
+    "compat/released_settings.py",
+    "pytorch/elastic/restarts.py",
+    "config/standard/benchmark_forms.py",
+    "config/rivals/forms.py",
+    "config/rivals/search_table.py",
+    "report/export/records.py",
+    "report/standard/failed_rows.py",
+    "tools/papers/convergence_runs.py",
+    "tools/sample_factors/published_gossip.py",
+}
+"""Files that list built-in algorithms: the core ones, those with known settings,
+forms or searches, or those whose state is known to survive an elastic restart."""
+
+
+@pytest.mark.slow
+def test_algorithm_names_occur_only_in_their_package() -> None:
+    """This applies to code only; messages and documentation may name any algorithm."""
+    package = Path(dsgd_bench.__file__).parent
+    result = []
+    for path in sorted(package.rglob("*.py")):
+        name = path.relative_to(package).as_posix()
+        if name in NAME_TABLES:
+            continue
+        subpackage = name.removeprefix("tools/").partition("/")[0]
+        for node in nodes_of(path):
+            if not isinstance(node, ast.Constant):
+                continue
+            named = subpackage != "algorithms" and node.value in ALGORITHMS
+            if named and (subpackage, node.value) not in EXCEPTIONS:
+                place = f"{path.relative_to(package)}:{node.lineno}"
+                result.append(f"{place}: {node.value!s}")
+    assert result == []
