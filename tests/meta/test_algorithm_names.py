@@ -47,6 +47,7 @@ NAME_TABLES = {
     "compat/released_settings.py",
     "pytorch/elastic/restarts.py",
     "config/standard/benchmark_forms.py",
+    "config/cells/protocols.py",
     "config/rivals/forms.py",
     "config/rivals/search_table.py",
     "report/export/records.py",
