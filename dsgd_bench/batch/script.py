@@ -11,7 +11,7 @@ import shlex
 import sys
 import unicodedata
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,11 @@ MAX_NAME_LENGTH = 60
 
 UNPRINTABLE_CATEGORIES = ("Cc", "Cs", "Zl", "Zp")
 """Unprintable Unicode categories: controls, non-UTF-8 bytes and line separators."""
+
+_RUN_COMMAND = re.compile(
+    r"^([^#\n]*dsgd[_-]bench) run\b(?:.*\\\n)*.*?(?=[ \t]*&?[ \t]*$)", re.MULTILINE
+)
+"""The command that runs a job's trials, with its continuation lines, up to any "&"."""
 
 
 def render_template(template: Path, variables: Mapping[str, Any]) -> str:
@@ -60,6 +65,26 @@ def render_template(template: Path, variables: Mapping[str, Any]) -> str:
         raise ConfigError(
             f"the template {path}{line} cannot be used: {error.message}"
         ) from None
+
+
+def replace_command(script: str, words: Sequence[str]) -> str:
+    """Return a job script that passes `words` to dsgd-bench instead of running trials.
+
+    The rendered text is edited, because sites keep their own copies of the templates.
+
+    Raises
+    ------
+    ConfigError
+        If the script does not run dsgd-bench, or a word cannot be written into it.
+    """
+    arguments = " ".join(map(shell_quote, words))
+    text, count = _RUN_COMMAND.subn(lambda match: f"{match[1]} {arguments}", script)
+    if not count:
+        raise ConfigError(
+            "the template has no line with `dsgd_bench run`, so it cannot run another "
+            f"command: run dsgd-bench {arguments} in a job of your own"
+        )
+    return text
 
 
 def template_variables(

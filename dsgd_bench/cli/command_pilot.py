@@ -46,7 +46,7 @@ def _obtain_record(
         results,
         None if arguments.nodes_of == "network" else machine,
         printing.print_stderr,
-        partial(login_node.check_duration, arguments, machine, "the pilot"),
+        partial(login_node.check_duration, arguments, study, machine, "the pilot"),
     )
     with first_rank.shared_with(0, lambda value: [value]):  # the others take no part
         return calibration.obtain_record(study, setup)

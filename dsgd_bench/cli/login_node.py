@@ -1,23 +1,34 @@
 """Protection of a login node from a long pilot or search."""
 
 import argparse
-import math
+import os
 import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from msgspec import structs
 
 from dsgd_bench.batch import job_env
+from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import files
 from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study
 
 MAX_SECONDS = 120.0
 """Longest computation that ``submit`` makes outside a job."""
 
-TIME_MARGIN, MIN_MINUTES, UNKNOWN_MINUTES = 3, 15, 240
-"""The proposed time limit: a multiple of the estimate, its minimum, and its default."""
+SCRIPT = Path("preparation", "job.sh")
+"""The script of the job that does longer work, in the study's results folder."""
 
 
 def check_duration(
-    arguments: argparse.Namespace, machine: Machine, work: str, seconds: float | None
+    arguments: argparse.Namespace,
+    study: Study,
+    machine: Machine,
+    work: str,
+    seconds: float | None,
 ) -> None:
     """Reject `work` of many or unknown `seconds` before a submission to Slurm.
 
@@ -32,18 +43,50 @@ def check_duration(
         return
     if seconds is not None and seconds <= MAX_SECONDS:
         return
-    minutes, reason = UNKNOWN_MINUTES, "may take too long"
+    reason, command = "may take too long for a login node", ["sbatch"]
     if seconds is not None:
-        minutes = max(MIN_MINUTES, math.ceil(TIME_MARGIN * seconds / 60))
-        reason = f"would take about {format_roughly(seconds)}, which is too long"
-    options = ["--nodes=1", f"--time={minutes}"]
-    for name in ("account", "partition", "qos", "constraint", "gpus_per_node"):
-        if value := getattr(slurm, name):
-            options.append(f"--{name.replace('_', '-')}={value}")
-    options.append(f"--ntasks-per-node={slurm.ranks_per_node}")
-    submission = shlex.join(["dsgd-bench", *words])
-    command = shlex.join(["sbatch", *options, *slurm.options, "--wrap", submission])
+        duration = format_roughly(seconds)
+        reason = f"would take about {duration}, which is too long for a login node"
+        if seconds > slurm.seconds:
+            reason += " and may exceed slurm.time"
+    results = arguments.results.resolve()
+    submission = Submission(study, (), machine, arguments.machine, results)
+    group = _size_job(submission, tunes=arguments.tune)
+    command.append(os.path.relpath(_write_script(submission, group, words)))
     raise ConfigError(
-        f"{work} {reason} for a login node, so nothing was submitted: run it in a job, "
-        f"which then submits the trials: {command}"
+        f"{work} {reason}, so nothing was submitted: run it in a job, which then "
+        f"submits the trials: {shlex.join(command)}"
     )
+
+
+def _size_job(submission: Submission, *, tunes: bool) -> TrialGroup:
+    """Return one node, or the largest trial's nodes if searches will run on MPI."""
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup, searches_on_mpi
+
+    study, machine = submission.study, submission.machine
+    batch = structs.replace(submission.batch, array=1)
+    trial = max(study.trials, key=lambda trial: (trial.mpi_ranks, trial.nodes))
+    setup = TuningSetup(submission.results, machine=machine)
+    if not (tunes and searches_on_mpi(study, setup)):
+        trial = structs.replace(
+            trial, ranks=batch.ranks_per_node, ranks_per_worker=1, nodes=1
+        )
+    cores = batch.cores_per_rank or machine.threads_per_rank
+    return TrialGroup((trial,), None, batch, cores)
+
+
+def _write_script(
+    submission: Submission, group: TrialGroup, words: Sequence[str]
+) -> Path:
+    from dsgd_bench.batch import script
+    from dsgd_bench.batch.registry import SYSTEMS
+    from dsgd_bench.study.results_folder import unwritable_error
+
+    path = submission.folder / SCRIPT
+    text = SYSTEMS[group.batch.system].render(submission, group, path.parent)
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write_text(path, script.replace_command(text, words))
+    except OSError as error:
+        raise unwritable_error(path.parent, error) from None
+    return path

@@ -67,7 +67,9 @@ def search_setup(
         machine,
         jobs or max(1, int(provenance.usable_cores())),
         announce=printing.print_stderr,
-        admit=partial(login_node.check_duration, arguments, machine, "the search"),
+        admit=partial(
+            login_node.check_duration, arguments, study, machine, "the search"
+        ),
     )
 
 

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from msgspec import structs
+
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import LaunchError, StoppedError
 from dsgd_bench.io.trial_folder import TrialFolder
@@ -16,6 +18,26 @@ from dsgd_bench.trace import Trace, open_trace
 
 FIRST_SEARCH_SEED = 2**62 + 10**6
 """Seeds of searches start here, above the largest seed that a study can have."""
+
+SMALL_PROBLEMS = ("mlp", "softmax", "logistic", "quadratic")
+"""Built-in problems whose gradients a CPU computes about as quickly as a GPU."""
+
+
+def needs_gpu(trial: Trial) -> bool:
+    """Return whether a trial is on a GPU, and its model may be too slow on a CPU.
+
+    With an emulated size, the trained model is a small substitute for the real one.
+    """
+    is_small = trial.problem.kind in SMALL_PROBLEMS or trial.compute.parameters
+    return trial.compute.device != "cpu" and not is_small
+
+
+def move_to_cpu(trial: Trial) -> Trial:
+    """Return a trial that computes on the CPU, as the simulator does."""
+    if trial.compute.device == "cpu":
+        return trial
+    compute = structs.replace(trial.compute, device="cpu", precision="float32")
+    return structs.replace(trial, compute=compute)
 
 
 @contextmanager

@@ -87,6 +87,7 @@ HIDDEN_VARIABLES = {
     "SBATCH_REQUEUE": "slurm.restarts sets it",
     "SBATCH_TEST_ONLY": "use submit --dry-run to test without submitting",
     "SBATCH_WAIT": "submit does not wait for jobs to finish",
+    "SLURM_JOB_END_TIME": "it is the time limit of the submitting job",
 }
 """Variable never passed to sbatch -> reason; some exist only in some Slurm versions."""
 

@@ -20,7 +20,7 @@ from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import message_fit, plan, results_folder
+from dsgd_bench.study import message_fit, plan, results_folder, search_runs
 from dsgd_bench.study.pilot import record, rules
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
@@ -126,7 +126,7 @@ def _run_pilot(
     """Choose for each reference, and return the settings that suit all of them."""
     keys, machine = open_settings.list_for_pilot(study), setup.machine
     backend = tuned.tune_options(study.tables).backend
-    needs_gpu = any(trial.compute.device != "cpu" for trial in references)
+    needs_gpu = any(map(search_runs.needs_gpu, study.trials))
     needs_mpi = backend == "mpi" or (backend == "auto" and needs_gpu)
     if environment.is_rank() or not needs_mpi:  # a rank cannot launch another
         machine = None

@@ -145,8 +145,7 @@ class PilotRuns:
         )
         if self.machine is not None:
             return trial
-        if compute.device != "cpu":
-            compute = structs.replace(compute, device="cpu", precision="float32")
+        compute = search_runs.move_to_cpu(trial).compute
         compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
         network = networks.network_for(trial, None, 1)
         return structs.replace(trial, compute=compute, network=network)

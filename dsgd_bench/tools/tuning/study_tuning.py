@@ -22,7 +22,7 @@ from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
-from dsgd_bench.study import plan, process_pool
+from dsgd_bench.study import plan, process_pool, search_runs
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.tuning import backends, search_plan, study_file
@@ -321,13 +321,25 @@ def make_tuner(
     return replace(tuner, backend=MpiBackend(setup.machine, folder))
 
 
+def searches_on_mpi(study: Study, setup: TuningSetup) -> bool:
+    """Return whether `tune_study` would launch ranks for its searches."""
+    options = tuned.tune_options(study.tables)
+    return make_tuner(study, options, setup, REPEATS).backend.name == "mpi"
+
+
 class _NotSimulatedError(Exception):
     """The study is valid, but one process on the CPU cannot simulate it."""
 
 
 def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
-    if any(trial.compute.device != "cpu" for trial in study.trials):
-        raise _NotSimulatedError("the study needs a GPU, and the simulator uses none")
+    for trial in study.trials:
+        compute = trial.compute
+        is_timed_on_gpu = compute.device != "cpu" and compute.mode == "measured"
+        prefers_gpu = tuner.options.backend == "auto" and search_runs.needs_gpu(trial)
+        if is_timed_on_gpu or prefers_gpu:
+            raise _NotSimulatedError(
+                "the study needs a GPU, and the simulator uses none"
+            )
     if any(trial.compute.mode == "measured" for trial in study.trials):
         plan.estimate_costs(study)  # rejects a faulty problem before it is timed
     trials = [stand_in_for(t, tuner, setup) for t in study.trials if t.repeat == 0]
@@ -343,6 +355,7 @@ def stand_in_for(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
     """Return a trial as the backend runs it; the simulator needs emulated times."""
     if tuner.backend.name == "mpi" or trial.network is not None:
         return trial
+    trial = search_runs.move_to_cpu(trial)
     network = networks.network_for(trial, setup.profile, trial.ranks_per_worker)
     trial = structs.replace(trial, network=network)
     if trial.compute.mode == "measured":

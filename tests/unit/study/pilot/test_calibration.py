@@ -1,7 +1,6 @@
 """The pilot of a copy of the sweep: when it runs, and what it leaves."""
 
 import math
-import shlex
 import tomllib
 from pathlib import Path
 
@@ -9,7 +8,6 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench.cli import login_node
 from dsgd_bench.cli.dispatch import main
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
@@ -219,20 +217,6 @@ def test_a_preview_runs_no_pilot(pilots, capsys):
         assert "a pilot will first choose" in capsys.readouterr().err
     assert not pilots
     assert not Path("results").exists()
-
-
-@pytest.mark.usefixtures("pilots")
-@pytest.mark.parametrize("work", ["pilot", "search"])
-def test_long_work_is_sent_from_a_login_node_to_a_job(work, monkeypatch, capsys):
-    if work == "search":
-        calibrated()
-    monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
-    words = ["submit", "mine.toml", "--machine", "slurm-cpu", "--tune"]
-    assert main(words) == 2
-    error = " ".join(capsys.readouterr().err.split())
-    assert f"the {work} would take about" in error
-    command = shlex.split(error[error.index("sbatch") :])
-    assert command[-2:] == ["--wrap", shlex.join(["dsgd-bench", *words])]
 
 
 @pytest.mark.slow

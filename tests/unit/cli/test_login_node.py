@@ -1,0 +1,85 @@
+"""The job that `submit` proposes for a long pilot or search."""
+
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.batch.script import replace_command
+from dsgd_bench.batch.slurm.options import find_value, variables_to_hide
+from dsgd_bench.cli import login_node
+from dsgd_bench.cli.dispatch import main
+from dsgd_bench.errors import ConfigError
+
+STUDY = """
+problem = { kind = "mlp", data = "digits", hidden = [4], batch = 2 }
+study = { nodes = [1, 3], reference_ranks = 4, budget = { steps = 40 } }
+compute = { mode = "emulated", seconds = 0.004, device = "cuda" }
+algorithm = { kind = "sgp" }
+"""
+
+MACHINE = """
+launcher = ["srun", "-n", "{ranks}"]
+[slurm]
+template = "mpich.sbatch.j2"
+time = "59"
+array = 3
+ranks_per_node = 2
+cores_per_rank = 4
+gpus_per_node = 2
+partitions = { small = 2, large = 64 }
+modules = ["site-mpi"]
+preamble = ["export SITE_READY=yes"]
+"""
+
+PILOT, MPI = "--set=tune.pilot=true", "--set=tune.backend=mpi"
+MEASURED = "--set=compute.mode=measured", "--set=compute.seconds=0"
+
+
+@pytest.mark.parametrize(
+    ("options", "message", "nodes"),
+    [
+        ([PILOT], "the pilot would take about", 1),
+        ([PILOT, MPI], "the pilot", 1),
+        ([PILOT, MPI, "--tune"], "the pilot", 3),
+        (["--tune"], "searching in the simulator", 1),
+        (["--tune", MPI], "searching on MPI", 3),
+        (["--tune", *MEASURED], "the study needs a GPU", 3),
+    ],
+)
+def test_the_job_comes_from_the_template_and_holds_its_runs(
+    options, message, nodes, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
+    Path("my study.toml").write_text(STUDY)
+    Path("site.toml").write_text(MACHINE)
+    words = ["submit", "my study.toml", "--machine", "site.toml", *options]
+    assert main(words) == 2
+    error = " ".join(capsys.readouterr().err.split())
+    assert message in error
+
+    _, path = shlex.split(error[error.index("sbatch ") :])
+    subprocess.run(["bash", "-n", path], check=True)
+    script = Path(path).read_text()
+    assert f"-m dsgd_bench {shlex.join(words)}    &\n" in script
+    assert "module load site-mpi" in script
+    assert "export SITE_READY=yes" in script
+    assert find_value(script, "--ntasks") == str(2 * nodes)
+    assert find_value(script, "--partition") == {1: "small", 3: "large"}[nodes]
+    assert not find_value(script, "--array")
+
+
+def test_a_sites_own_template_gets_the_command():
+    script = "# dsgd-bench run\nexec dsgd-bench run a \\\n  --ranks 2\necho done\n"
+    assert replace_command(script, ["submit", "$x"]) == (
+        "# dsgd-bench run\nexec dsgd-bench submit '$x'\necho done\n"
+    )
+    with pytest.raises(ConfigError, match="in a job of your own"):
+        replace_command("./wrapper\n", ["submit"])
+
+
+def test_submitted_jobs_do_not_inherit_the_end_of_the_submitting_job(monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_END_TIME", "1")
+    assert "SLURM_JOB_END_TIME" in variables_to_hide("#!/bin/bash\n")
