@@ -58,6 +58,8 @@ else:
     except ImportError as error:
         host_kernels = _MissingExtension(error)
     for _name in (  # missing in an older build
+        "atomic_sleep",
+        "atomic_wake",
         "summed_descend",
         "summed_update",
         "write_int4",

@@ -12,6 +12,7 @@ fewest completed sums needs only counter values that the others have already pub
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol, runtime_checkable
 
 from dsgd_bench.arrays import Array, Scratch, blocks, copy
 from dsgd_bench.arrays.mixing import scaled_sum, weighted_sum
@@ -22,6 +23,17 @@ READY, DONE = 0, 1  # per-rank counters: vectors offered, and sums completed
 
 BlockCallback = Callable[[slice, Array], None]
 """A callback for each block of a finished sum; see `SharedMemorySum.combine`."""
+
+
+@runtime_checkable
+class AwaitableWords(Protocol):
+    """A `WordWindow` on whose words a rank can sleep instead of polling."""
+
+    def wait_for(self, rank: int, index: int, minimum: int) -> None:
+        """Wait until a word of `rank` has reached `minimum`."""
+
+    def wake(self, index: int) -> None:
+        """Wake the ranks that wait for a word of this rank, after changing it."""
 
 
 def all_share_memory(fabric: Fabric) -> bool:
@@ -51,7 +63,8 @@ class SharedMemorySum(CollectiveResource):
         self._fabric, self._ledger, self._start = fabric, fabric.ledger, start
         self._buffers = [fabric.zeros_like(start), fabric.zeros_like(start)]
         self._vectors = [fabric.peers(buffer) for buffer in self._buffers]
-        self._words = fabric.words(2)
+        self._words = words = fabric.words(2)
+        self._awaitable = words if isinstance(words, AwaitableWords) else None
         self._scratch = Scratch(start)
         self._sum_count = 0
         self._readers: Sequence[int] = ()
@@ -115,13 +128,18 @@ class SharedMemorySum(CollectiveResource):
     def _publish_counter(self, counter: int, value: int) -> None:
         self._words.sync()  # earlier stores must be visible before the counter
         self._words.memory[counter] = value
+        if self._awaitable:
+            self._awaitable.wake(counter)
 
     def _await_counter(self, rank: int, counter: int, value: int) -> None:
         """Wait until a counter of `rank` reaches `value`, and record the wait."""
         read = self._words.read
         if read(rank, counter) < value:
             since = self._fabric.now()
-            self._fabric.until(lambda: read(rank, counter) >= value)
+            if self._awaitable:
+                self._awaitable.wait_for(rank, counter, value)
+            else:
+                self._fabric.until(lambda: read(rank, counter) >= value)
             self._ledger.waited(rank, self._fabric.now() - since)
 
     def _record_transfer(self, since: float, received: int, sent: int) -> None:

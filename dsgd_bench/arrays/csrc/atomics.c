@@ -5,11 +5,21 @@
  */
 #include "atomics.h"
 
+#include <errno.h>
+#include <limits.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 #include <time.h>
+
+/* A futex has 32 bits. On a little-endian CPU, they are the lower half of a word. */
+#if defined(__linux__) && defined(__LP64__) && __BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__
+#include <sys/syscall.h>
+#include <unistd.h>
+#define HAS_FUTEX
+enum { FUTEX_WAIT, FUTEX_WAKE }; /* <linux/futex.h> would need the kernel's headers */
+#endif
 
 typedef _Atomic long long Word;
 
@@ -147,6 +157,55 @@ static PyObject *await_word(PyObject *Py_UNUSED(module), PyObject *const *args,
     return PyBool_FromLong(reached);
 }
 
+/* Sleep while the word equals `seen`; return false if the system cannot do that. */
+static bool sleep_while_equal(Word *word, long long seen, long long nanoseconds) {
+#ifdef HAS_FUTEX
+    const struct timespec limit = {nanoseconds / 1000000000, nanoseconds % 1000000000};
+    return syscall(SYS_futex, word, FUTEX_WAIT, (uint32_t)seen, &limit, NULL, 0) == 0 ||
+           errno == EAGAIN || errno == EINTR || errno == ETIMEDOUT;
+#else
+    (void)word, (void)seen, (void)nanoseconds;
+    return false;
+#endif
+}
+
+/* atomic_sleep(words, index, minimum, nanoseconds) -> whether the word has reached
+ * `minimum`, or None if the system cannot sleep on it. Sleeps without the GIL until
+ * `atomic_wake` or a signal, for at most the given time. */
+static PyObject *sleep_on_word(PyObject *Py_UNUSED(module), PyObject *const *args,
+                               Py_ssize_t count) {
+    Py_buffer view;
+    long long minimum, timeout;
+    if (!check_arity(count, 4) || !read_integer(args[2], &minimum) ||
+        !read_integer(args[3], &timeout))
+        return NULL;
+    Word *word = acquire_words(args, 1, &view);
+    if (!word) return NULL;
+    const long long seen = atomic_load(word);
+    bool can_sleep = true;
+    if (seen < minimum) {
+        Py_BEGIN_ALLOW_THREADS
+        can_sleep = sleep_while_equal(word, seen, timeout);
+        Py_END_ALLOW_THREADS
+    }
+    const bool reached = atomic_load(word) >= minimum;
+    PyBuffer_Release(&view);
+    return can_sleep ? PyBool_FromLong(reached) : Py_NewRef(Py_None);
+}
+
+/* atomic_wake(words, index): end every `atomic_sleep` on the word. */
+static PyObject *wake(PyObject *Py_UNUSED(module), PyObject *const *args,
+                      Py_ssize_t count) {
+    Py_buffer view;
+    Word *word = check_arity(count, 2) ? acquire_words(args, 1, &view) : NULL;
+    if (!word) return NULL;
+#ifdef HAS_FUTEX
+    syscall(SYS_futex, word, FUTEX_WAKE, INT_MAX, NULL, NULL, 0);
+#endif
+    PyBuffer_Release(&view);
+    return Py_NewRef(Py_None);
+}
+
 #define FASTCALL(name, function) \
     {name, (PyCFunction)(void (*)(void))function, METH_FASTCALL, NULL}
 
@@ -156,5 +215,7 @@ PyMethodDef atomic_methods[] = {
     FASTCALL("atomic_read", read_word),
     FASTCALL("atomic_fetch", fetch),
     FASTCALL("atomic_await", await_word),
+    FASTCALL("atomic_sleep", sleep_on_word),
+    FASTCALL("atomic_wake", wake),
     {0},
 };

@@ -14,7 +14,8 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import compiled
 from dsgd_bench.arrays.compiled import host_kernels
-from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi import interrupts
+from dsgd_bench.fabric.mpi.communicator import Communicator, poll_interval
 from dsgd_bench.fabric.mpi.node_memory import SharedSegment
 from dsgd_bench.fabric.mpi.window import MpiWindow, allocate_shared_window
 
@@ -22,14 +23,46 @@ BARRIER_SPIN_NANOSECONDS = 100_000
 """Time for which a rank with a dedicated core polls a barrier in C. Afterwards it uses
 `Communicator.until`, which yields the core and drives MPI progress."""
 
+MIN_SLEEP_SECONDS = 5e-3
+"""Time after which a rank that sleeps on a word drives MPI progress, which the awaited
+rank may need. Long waits back off like polls."""
+
 
 def has_cpu_atomics() -> bool:
     """Return whether this rank uses the C extension, which provides the atomics."""
     return compiled.current_path() != compiled.NUMPY
 
 
+def wait_for_word(
+    fabric: Communicator, words: memoryview, index: int, minimum: int
+) -> None:
+    """Wait until a word has reached `minimum`; its writer must call `wake_waiters`.
+
+    On shared cores the rank sleeps on a futex, because ``sched_yield`` need not give up
+    the core. It polls if it has a dedicated core, or if the system has no futexes.
+    """
+    started = fabric.now()
+    while fabric.oversubscribed:
+        seconds = max(MIN_SLEEP_SECONDS, poll_interval(fabric.now() - started))
+        reached = host_kernels.atomic_sleep(words, index, minimum, int(1e9 * seconds))
+        if reached is None:
+            break
+        if reached:
+            fabric.heartbeats += 1
+            return
+        fabric.drive_progress()
+        interrupts.poll()
+    fabric.until(lambda: host_kernels.atomic_read(words, index) >= minimum)
+
+
+def wake_waiters(fabric: Communicator, words: memoryview, index: int) -> None:
+    """Wake the ranks that sleep on a word in `wait_for_word`."""
+    if fabric.oversubscribed:
+        host_kernels.atomic_wake(words, index)
+
+
 class AtomicWordWindow(MpiWindow):
-    """`base.WordWindow` in shared memory; the constructor is collective.
+    """`WordWindow` and `AwaitableWords` in shared memory; created collectively.
 
     Parameters
     ----------
@@ -77,6 +110,12 @@ class AtomicWordWindow(MpiWindow):
         self._fabric.drive_progress()
         self._fabric.pause(seconds)
 
+    def wait_for(self, rank: int, index: int, minimum: int) -> None:
+        wait_for_word(self._fabric, self._words[rank], index, minimum)
+
+    def wake(self, index: int) -> None:
+        wake_waiters(self._fabric, self._words[self._fabric.rank], index)
+
     def free(self) -> None:
         self._words.clear()  # no view may outlive the memory
         super().free()
@@ -97,18 +136,17 @@ class AtomicBarrier:
     def __init__(self, fabric: Communicator) -> None:
         self._segment = SharedSegment(fabric.comm, 1, np.int64)
         self._arrivals = self._segment.vectors[0].data
-        self._until, self._size, self._expected = fabric.until, fabric.size, 0
+        self._fabric, self._size, self._expected = fabric, fabric.size, 0
         self._spin = 0 if fabric.oversubscribed else BARRIER_SPIN_NANOSECONDS
 
     def __call__(self) -> None:
         """Wait until all ranks have arrived and their earlier stores are visible."""
         self._expected += self._size
-        host_kernels.atomic_add(self._arrivals, 0, 1)
-        if not host_kernels.atomic_await(self._arrivals, 0, self._expected, self._spin):
-            self._until(self._all_arrived)
-
-    def _all_arrived(self) -> bool:
-        return host_kernels.atomic_read(self._arrivals, 0) >= self._expected
+        arrivals, expected = self._arrivals, self._expected
+        if host_kernels.atomic_add(arrivals, 0, 1) + 1 == expected:
+            wake_waiters(self._fabric, arrivals, 0)
+        elif not host_kernels.atomic_await(arrivals, 0, expected, self._spin):
+            wait_for_word(self._fabric, arrivals, 0, expected)
 
     def close(self) -> None:
         """Free the shared word; collective."""

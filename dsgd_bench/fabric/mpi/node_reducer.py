@@ -16,6 +16,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.mixing import allreduce
 from dsgd_bench.arrays.updates import broadcast_scaled, pairwise_sum
 from dsgd_bench.fabric.mpi import osc_ucx
+from dsgd_bench.fabric.mpi.atomic_words import wait_for_word, wake_waiters
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.node_memory import CACHE_LINE_WORDS, SharedSegment
 
@@ -34,6 +35,8 @@ class NodeReducer:
         The fabric over all ranks.
     node, cross_node_comm : MPI.Intracomm
         See `SharedVector`.
+    cpu_atomics : bool
+        Whether all ranks are on this node and have the C extension.
     """
 
     def __init__(
@@ -41,8 +44,11 @@ class NodeReducer:
         fabric: MpiFabric,
         node: MPI.Intracomm,
         cross_node_comm: MPI.Intracomm | None,
+        *,
+        cpu_atomics: bool = False,
     ) -> None:
         self.fabric = fabric
+        self._sleeps = cpu_atomics and fabric.oversubscribed
         self._counters = SharedSegment(node, CACHE_LINE_WORDS, "int64")
         # Blocking all-reduces use the original, and the ranks may interleave the two
         # kinds differently.
@@ -80,8 +86,15 @@ class NodeReducer:
                 self._advance()
             return self._all_reached(DONE, number)
 
-        if not is_complete():
-            self.fabric.until(is_complete)
+        while not is_complete():
+            if not self._sleeps:
+                self.fabric.until(is_complete)
+                return
+            done = self._done  # read once, because the thread changes it
+            counter, value = (STARTED, done + 1) if done < number else (DONE, number)
+            for words in self._counters.vectors:
+                if words.item(counter) < value:
+                    wait_for_word(self.fabric, words.data, counter, value)
 
     def _run(self) -> None:
         try:
@@ -122,6 +135,8 @@ class NodeReducer:
     def _publish(self, counter: int, value: int) -> None:
         self._counters.sync()  # earlier stores must be visible before the counter
         self._counters.local[counter] = value
+        if self._sleeps:
+            wake_waiters(self.fabric, self._counters.local.data, counter)
 
     def _all_reached(self, counter: int, value: int) -> bool:
         if any(words.item(counter) < value for words in self._counters.vectors):

@@ -195,7 +195,9 @@ class SharedMemoryFabric(WrappedFabric):
         self._cross_node_comm = (
             self._split_across_nodes() if node.size < fabric.size else None
         )
-        self._reducer = NodeReducer(fabric, node, self._cross_node_comm)
+        self._reducer = NodeReducer(
+            fabric, node, self._cross_node_comm, cpu_atomics=self._cpu_atomics
+        )
         self._vectors: dict[int, SharedVector] = {}
         self._spare: list[SharedVector] = []
 

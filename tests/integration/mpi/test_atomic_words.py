@@ -1,5 +1,7 @@
 """CPU atomics for control words: selection, and concurrent updates by all ranks."""
 
+import sys
+import time
 from typing import Any
 
 import numpy as np
@@ -7,6 +9,8 @@ import pytest
 from mpi4py import MPI
 
 from dsgd_bench.arrays import compiled
+from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum
+from dsgd_bench.fabric.mpi import atomic_words
 from dsgd_bench.fabric.mpi.atomic_words import AtomicWordWindow
 from dsgd_bench.fabric.mpi.fabric import HostTransport
 from dsgd_bench.fabric.mpi.shared_memory_fabric import SharedMemoryFabric
@@ -72,3 +76,49 @@ def test_no_rank_passes_a_barrier_early(path: str) -> None:
         return correct
 
     assert all(MpiRanks().together(MPI.COMM_WORLD.size, work))
+
+
+@pytest.mark.skipif(
+    sys.platform != "linux" or compiled.current_path() == compiled.NUMPY,
+    reason="futexes need Linux and the C extension",
+)
+@pytest.mark.parametrize("has_futex", [True, False])
+def test_ranks_on_shared_cores_sleep_until_they_are_woken(
+    has_futex: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A lost wake-up would exceed the time limit. Without futexes, the ranks poll."""
+    monkeypatch.setattr(atomic_words, "MIN_SLEEP_SECONDS", 3600.0)
+    if not has_futex:
+        monkeypatch.setattr(compiled.host_kernels, "atomic_sleep", lambda *_: None)
+
+    def work(fabric: Any) -> list[float]:
+        mpi = getattr(fabric, "_fabric", fabric)
+        if mpi.node_ranks < mpi.size:
+            pytest.skip("ranks sleep on words only if all are on one node")
+        monkeypatch.setattr(mpi, "oversubscribed", True)
+        if has_futex:
+            monkeypatch.setattr(mpi, "until", lambda _: pytest.fail("a rank polls"))
+        node = mpi.comm.Split_type(MPI.COMM_TYPE_SHARED, mpi.rank)
+        shared = SharedMemoryFabric(mpi, node, HostTransport("shared", "a test"))
+        x, means = shared.zeros_like(np.zeros(16)), []
+        others = [rank for rank in range(mpi.size) if rank != mpi.rank]
+        with SharedMemorySum(shared, np.zeros(16)) as sums:
+            for straggler in range(mpi.size):
+                delay = 0.005 if mpi.rank == straggler else 0.0
+                x[:] = sums.local[:] = mpi.rank
+                time.sleep(delay)
+                shared.average(x)
+                means += [*x]
+                x[:] = mpi.rank
+                time.sleep(delay)
+                with shared.averaging(x[:8]), shared.averaging(x[8:]):
+                    pass
+                time.sleep(delay)
+                sums.publish()
+                sums.combine(dict.fromkeys([mpi.rank, *others], 1 / mpi.size), others)
+                means += [*x, *sums.local]
+        shared.close()
+        return means
+
+    size = MPI.COMM_WORLD.size
+    np.testing.assert_allclose(MpiRanks().together(size, work), (size - 1) / 2)
