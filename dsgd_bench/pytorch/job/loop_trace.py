@@ -31,6 +31,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study.ranks import rank_process
+from dsgd_bench.trace import revision
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.merging import mark_finished
 
@@ -159,7 +160,9 @@ class LoopTrace:
         metadata = trace.TrialMetadata(
             trial=self._trial,
             study=self.folder.path.parent.name,
-            provenance=_describe(fabric) | dict(transport or {}),
+            provenance=_describe(fabric)
+            | revision.describe(fabric.kind)
+            | dict(transport or {}),
             progress=progress or PreflightResult(thread=False, pairs={}),
             epoch_samples=1,
             fabric=fabric.kind,

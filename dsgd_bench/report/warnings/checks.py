@@ -13,8 +13,8 @@ from typing import Any, Literal
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.analysis import corrections, obsolete_runs
 from dsgd_bench.analysis import legacy_runs as definitions
-from dsgd_bench.analysis import obsolete_runs
 from dsgd_bench.analysis.aggregation import group_runs, missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
@@ -70,7 +70,8 @@ LEGACY_REMEDY = (
     " --rerun-legacy; the old traces are kept."
 )
 NO_TRAFFIC = "no-traffic"
-FAILURE_KINDS = ("crashed", "nameless", "unreadable", "diverged")
+KNOWN_FAULT = "known-fault"
+FAILURE_KINDS = ("crashed", "nameless", "unreadable", "diverged", KNOWN_FAULT)
 """Kinds of warning that a short report prints however many there are."""
 PROBE_FAILED = "probe-failed"
 OMITTED_KINDS = (
@@ -799,6 +800,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "nameless": check_unidentified_failures,
     "copied": check_duplicates,
     "unreadable": check_unreadable,
+    KNOWN_FAULT: _adapt_check(corrections.check_known_faults, "rows"),
     "missing": check_missing,
     "unfinished": check_unfinished,
     "unlike-jobs": check_unlike_jobs,

@@ -43,7 +43,7 @@ PROVENANCE_KEYS = frozenset({
     "snapshot_budget", "gpu_collectives.library", "gpu_collectives.version",
     "gpu_collectives.network", "gpu_group_collectives.library", "link_rates",
     "all_reduce_seconds", "markers_excluded", "reads_whole_models", "mixed_precision",
-    "ring_probe", "slurm_nodes", "emulation_rule",
+    "ring_probe", "slurm_nodes", "emulation_rule", "measurement_revision",
 })  # fmt: skip
 """Published provenance keys; `environment` is filtered separately."""
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis import corrections, legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
@@ -30,11 +30,7 @@ from dsgd_bench.report.tables import renderers
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.report.warnings.disturbance import check_disturbed
-from dsgd_bench.tools.history import (
-    corrected_emulation,
-    provenance_diff,
-    regression_table,
-)
+from dsgd_bench.tools.history import provenance_diff, regression_table
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.regression_table import ChangeRow
 from dsgd_bench.tools.history.run_set import RunSet
@@ -101,7 +97,7 @@ class RunComparison:
     @property
     def too_few_repeats(self) -> str:
         """A message if there are too few repeats for any significance, else ``""``."""
-        if all(map(corrected_emulation.affects, self.changes)):
+        if all(map(corrections.spans_repair, self.changes)):
             return "no configuration is comparable: measure a new baseline"
         messages = [method.too_few_repeats(x) for method, x in self._by_method.items()]
         return next(filter(None, messages), "")
@@ -157,15 +153,15 @@ class RunComparison:
         }
         names = (self.before.name, self.after.name)
         differences = provenance_diff.differences_table(names, old, new, settings)
-        disturbed = [
+        caveats = [
             renderers.wrap_paragraph(f"Warning for {name}: {text}", limit)
             for name, runs in zip(names, (old, new), strict=True)
-            for text in check_disturbed(runs)
+            for text in (*corrections.check_known_faults(runs), *check_disturbed(runs))
         ]
-        parts += [renderers.render_text(differences, limit), "", *disturbed]
-        if any(map(corrected_emulation.affects, self.changes)):
+        parts += [renderers.render_text(differences, limit), "", *caveats]
+        if any(map(corrections.spans_repair, self.changes)):
             parts.append(
-                renderers.wrap_paragraph(corrected_emulation.EXPLANATION, limit)
+                renderers.wrap_paragraph(corrections.NOT_COMPARABLE_NOTE, limit)
             )
         for side in self.before, self.after:
             for text in list_faults(side.rows):

@@ -3,14 +3,13 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis import corrections, legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
-from dsgd_bench.tools.history import corrected_emulation
 
 
 class ChangeRow(NamedTuple):
@@ -76,8 +75,8 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
 def format_verdict(row: ChangeRow) -> str:
     """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
     comparison = row.change.comparison
-    if corrected_emulation.affects(row.change):
-        return corrected_emulation.VERDICT
+    if corrections.spans_repair(row.change):
+        return corrections.NOT_COMPARABLE
     if comparison is None:
         return "no common repeat"
     if comparison.ratio.low == comparison.ratio.high == 1.0:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
@@ -10,7 +11,7 @@ from dsgd_bench.analysis.stats.paired import min_pairs
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection
-from dsgd_bench.tools.history import corrected_emulation, regression_table
+from dsgd_bench.tools.history import regression_table
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow
 from dsgd_bench.tools.history.run_set import RunSet
@@ -55,11 +56,11 @@ class TimeMethod:
     def find_changes(
         self, pairs: GroupPairs, tolerance: float = 0.0
     ) -> list[TimeChange]:
-        """Like `compare`, but without a ratio where the emulation was corrected."""
+        """Like `compare`, but without a ratio across a repair of dsgd-bench."""
         comparable = {
             index: pair
             for index, pair in enumerate(pairs)
-            if not corrected_emulation.separates(*pair)
+            if not corrections.separates(*pair)
         }
         tested = self.compare(list(comparable.values()), tolerance)
         changes = dict(zip(comparable, tested, strict=True))

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from dsgd_bench.analysis import labels, legacy_runs
+from dsgd_bench.analysis import corrections, labels, legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
@@ -24,11 +24,12 @@ from dsgd_bench.report.export import fom
 from dsgd_bench.report.tables.numbers import MISSING, format_estimate
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.report.warnings import checks as warnings
-from dsgd_bench.tools.history import corrected_emulation, provenance_diff
+from dsgd_bench.tools.history import provenance_diff
 from dsgd_bench.tools.history.archive import commit_hash
 from dsgd_bench.tools.history.methods import METHODS, method_of
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.tools.history.time_method import TO_TARGET_UNIT
+from dsgd_bench.trace import revision
 
 COMMIT_KEY, COMMIT_DIGITS = "commit.hash", 12
 """Provenance key of the commit hash, and the number of its digits that are shown."""
@@ -155,13 +156,13 @@ def _matching_filters(name: str, row: RunMetrics) -> set[str]:
 def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
     """Split a configuration's chronologically ordered runs into measurements.
 
-    A new measurement begins when the commit or the definition of time to target
-    changes, or when a repeat is run again.
+    A new measurement begins when the commit, the revision or the definition of time to
+    target changes, or when a repeat is run again.
     """
     measurements: list[dict[tuple[int, int], RunMetrics]] = []
     last_version = None
     for row in rows:
-        version = commit_hash(row), row.target.legacy
+        version = commit_hash(row), revision.read(row.provenance), row.target.legacy
         repeat = row.trial.repeat, row.trial.seed
         if version != last_version or repeat in measurements[-1]:
             measurements.append({})
@@ -195,11 +196,13 @@ def _build_history(
 
 
 def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
-    """Return warnings if times shown use an earlier definition or emulation."""
+    """Return warnings if times shown have a known fault or an earlier definition."""
     histories = list(histories)
-    changes = (entry.change for history in histories for entry in history.entries)
-    is_corrected = any(map(corrected_emulation.affects, changes))
-    notes = [corrected_emulation.EXPLANATION] if is_corrected else []
+    entries = [entry for history in histories for entry in history.entries]
+    runs = [run for entry in entries for run in entry.group.rows]
+    notes = [f"Warning: {text}" for text in corrections.check_known_faults(runs)]
+    if any(corrections.spans_repair(entry.change) for entry in entries):
+        notes.append(corrections.NOT_COMPARABLE_NOTE)
     shown = (
         entry
         for history in histories
@@ -256,8 +259,8 @@ def _format_ratio(entry: HistoryEntry) -> str:
 
 
 def _format_verdict(entry: HistoryEntry) -> str:
-    if corrected_emulation.affects(entry.change):
-        return corrected_emulation.VERDICT
+    if corrections.spans_repair(entry.change):
+        return corrections.NOT_COMPARABLE
     return entry.change.significance.label if entry.change else MISSING
 
 

@@ -33,6 +33,7 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.trace import revision
 from dsgd_bench.trace.time_to_target import TimeToTarget
 from dsgd_bench.trace.variables import PER_STEP
 
@@ -95,7 +96,7 @@ class SyntheticTrace:
     optimum: float | None = None
 
     def __post_init__(self) -> None:
-        self.provenance = dict(PROVENANCE)
+        self.provenance = PROVENANCE | {revision.KEY: revision.CURRENT}
         self.progress = {"thread": False, "pairs": {}, "trial": "first"}  # one job
         self.interruptions: list[dict[str, Any]] = []
 

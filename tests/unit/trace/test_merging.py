@@ -22,7 +22,11 @@ from tests.support.studies.marked_trials import marked_trial, simulate_marked
 def test_collective_time_is_split_at_last_arrival(finished_trial):
     result = reader.open_trace(finished_trial / "trace.h5")
     assert result.status == "exhausted"
-    assert result.provenance == {"host": "here", "held_out_samples": 0}
+    assert result.provenance == {
+        "host": "here",
+        "held_out_samples": 0,
+        "measurement_revision": 3,
+    }
     # rank 0 finishes after one step time and waits for two more
     np.testing.assert_allclose(result["waiting"][0], 2 * STEP_SECONDS, rtol=1e-3)
     np.testing.assert_allclose(result["waiting"][1], 0.0, atol=1e-9)

@@ -1,13 +1,14 @@
-"""A correction of the emulation is not taken for a change of the machine."""
+"""Known faults are named, and a repair is not taken for a change of the machine."""
 
 from dataclasses import replace
 
 import pytest
 
-from dsgd_bench.config import emulation_rule
-from dsgd_bench.tools.history import corrected_emulation, trends
+from dsgd_bench.analysis import corrections
+from dsgd_bench.tools.history import trends
 from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import RunSet
+from dsgd_bench.trace import revision
 from tests.support.runs.regression_runs import config_runs
 
 BUCKETS = {"compute.mode": "emulated", "algorithm.buckets": 8}
@@ -29,7 +30,7 @@ def measured(kind, settings, seconds, provenance):
     )
 
 
-@pytest.mark.parametrize("earlier", [{}, {emulation_rule.KEY: "2"}], ids=str)
+@pytest.mark.parametrize("earlier", [{}, {"emulation_rule": "2"}], ids=str)
 @pytest.mark.parametrize(
     ("kind", "settings", "depends_on_rule"),
     [
@@ -43,13 +44,42 @@ def measured(kind, settings, seconds, provenance):
 )
 def test_only_corrected_runs_are_not_compared(kind, settings, depends_on_rule, earlier):
     before = measured(kind, settings, 1, earlier)
-    after = measured(kind, settings, 2, {emulation_rule.KEY: 2})
+    after = measured(kind, settings, 2, revision.describe("mpi"))
     is_corrected = depends_on_rule and not earlier
 
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
     assert bool(comparison.regressions) != is_corrected
-    assert (corrected_emulation.VERDICT in comparison.terminal()) == is_corrected
+    assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_corrected
 
     (history,) = trends.select_histories(RunSet("archive", before + after))
     assert history.entries[-1].is_significant != is_corrected
     assert bool(trends.legacy_warnings([history])) == is_corrected
+
+
+def test_two_wrong_measurements_are_compared_with_a_warning():
+    before, after = (measured("adpsgd", LINKS, seconds, {}) for seconds in (1, 2))
+    comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
+    assert comparison.regressions
+    assert comparison.terminal(columns=500).count("pairwise average twice") == 2
+    (warning,) = trends.legacy_warnings(trends.select_histories(RunSet("a", before)))
+    assert "pairwise average twice" in warning
+
+
+@pytest.mark.parametrize(
+    ("kind", "factor", "is_wrong"),
+    [("adpsgd", 10, True), ("adpsgd", 1, False), ("allreduce", 10, False)],
+)
+def test_pauses_slowed_asynchronous_runs_with_a_straggler(kind, factor, is_wrong):
+    run = measured(kind, {"measure.evaluate_every": 1}, 1, {})[0]
+    run = replace(run, trial=replace(run.trial, slow_factor=factor))
+    assert any(corrections.check_known_faults([run])) == is_wrong
+
+
+@pytest.mark.parametrize("stored", [None, "x", [], float("inf")], ids=str)
+def test_a_damaged_revision_is_the_first(stored):
+    assert revision.read({revision.KEY: stored}) == 1
+
+
+def test_new_runs_have_every_repair():
+    repairs = [entry.repaired_in or 0 for entry in corrections.CORRECTIONS]
+    assert max(repairs) <= revision.CURRENT

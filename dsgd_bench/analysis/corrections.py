@@ -1,0 +1,179 @@
+"""The table of corrections: stored results that are known to be wrong.
+
+``report``, ``compare`` and ``history`` warn about the runs that an entry affects. The
+last two give no ratio between such a run and one that was measured after the repair.
+"""
+
+import tomllib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache
+
+from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import TimeChange, start_time
+from dsgd_bench.config import shipped
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.trace import revision
+
+NOT_COMPARABLE = "not comparable"
+NOT_COMPARABLE_NOTE = (
+    f'Runs are "{NOT_COMPARABLE}" if dsgd-bench was corrected between them, so that a'
+    " change says nothing about the machine: measure a new baseline."
+)
+
+REPEAT = "Repeat them in a new --results folder, because finished trials are skipped."
+NEW_SWEEP = (
+    "Run the current sweep, or move your [problem] into a new copy from dsgd-bench new"
+    " study --from sweep."
+)
+
+TWO_SIDED_TRAFFIC = ("all-reduce", "neighbors", "ring")
+"""The traffic patterns that software links have always delayed correctly."""
+
+
+@dataclass(frozen=True)
+class Correction:
+    """A fault of an earlier release that makes results wrong.
+
+    Attributes
+    ----------
+    fault : str
+        A clause that names the release, the fault and its effect. It follows "Do not
+        rely on 3 of 8 runs: ", and has no full stop.
+    applies_to : callable
+        Returns whether a run has the settings under which the fault occurred. A run
+        from an archive has a flattened provenance, whose values are text.
+    repaired_in : int or None
+        The first `trace.revision` without the fault. None if the fault is in the
+        settings, so that new runs of an old study file have it too.
+    remedy : str
+        A sentence that says what to do.
+    """
+
+    fault: str
+    applies_to: Callable[[RunMetrics], bool]
+    repaired_in: int | None
+    remedy: str = REPEAT
+
+    def is_repaired_in(self, run: RunMetrics) -> bool:
+        """Return whether a run was measured after the repair."""
+        if self.repaired_in is None:
+            return False
+        return revision.read(run.provenance) >= self.repaired_in
+
+    def affects(self, run: RunMetrics) -> bool:
+        """Return whether a run has the fault; one that never started has none."""
+        if not start_time(run) or self.is_repaired_in(run):
+            return False
+        return self.applies_to(run)
+
+
+def _communicates_on_mpi(run: RunMetrics) -> bool:
+    facts = run.trial.facts
+    return run.fabric == "mpi" and run.trial.ranks > 1 and not (facts and facts.control)
+
+
+def _has_emulated_buckets(run: RunMetrics) -> bool:
+    settings = run.trial.factors
+    buckets = settings.get("algorithm.buckets") or settings.get(
+        "algorithm.bucket_bytes"
+    )
+    is_padded = settings.get("compute.mode", "measured") != "measured"
+    return _communicates_on_mpi(run) and bool(buckets) and is_padded
+
+
+def _has_rma_on_software_links(run: RunMetrics) -> bool:
+    settings, facts = run.trial.factors, run.trial.facts
+    has_links = any(
+        settings.get(f"slowdown.links.{x}") for x in ("bandwidth", "seconds")
+    )
+    is_two_sided = facts is not None and facts.traffic in TWO_SIDED_TRAFFIC
+    return _communicates_on_mpi(run) and has_links and not is_two_sided
+
+
+def _pauses_with_straggler(run: RunMetrics) -> bool:
+    trial = run.trial
+    has_pauses = bool(trial.factors.get("measure.evaluate_every"))
+    has_straggler = (trial.slow_factor or 1) > 1
+    is_asynchronous = _communicates_on_mpi(run) and trial.keeps_step is False
+    return has_pauses and has_straggler and is_asynchronous
+
+
+@cache
+def _read_first_searches() -> frozenset[str]:
+    """Return the fingerprints of the searches that the sweep of 0.8.0 reuses."""
+    text = shipped.studies()["sweep-searches"].read_text(encoding="utf-8")
+    records = tomllib.loads(text)["search"].values()
+    return frozenset(x["fingerprint"] for x in records if isinstance(x, dict))
+
+
+def _is_sweep_of_0_8(run: RunMetrics) -> bool:
+    search = run.trial.tuning
+    return search is not None and search.fingerprint in _read_first_searches()
+
+
+def _is_sweep_of_0_9(run: RunMetrics) -> bool:
+    # Only the shipped searches choose a budget.
+    has_shipped_search = "budget.epochs" in run.trial.searched_keys
+    return has_shipped_search and not run.trial.factors.get("protocol")
+
+
+CORRECTIONS = (
+    Correction(
+        "releases up to 0.8.0 delayed the buckets of emulated gradients, which slowed"
+        " all-reduce",
+        _has_emulated_buckets,
+        repaired_in=2,
+    ),
+    Correction(
+        "the software links of releases up to 0.8.0 charged a pairwise average twice,"
+        " and did not queue one-sided transfers",
+        _has_rma_on_software_links,
+        repaired_in=2,
+    ),
+    Correction(
+        "in releases up to 0.8.0, each pause for evaluation waited for the straggler,"
+        " which slowed the asynchronous algorithms",
+        _pauses_with_straggler,
+        repaired_in=2,
+    ),
+    Correction(
+        "the sweep of 0.8.0 overstates the speedups over all-reduce, which has to keep"
+        " a slow rank and has an untuned momentum",
+        _is_sweep_of_0_8,
+        repaired_in=None,
+        remedy=NEW_SWEEP,
+    ),
+    Correction(
+        "the sweep of 0.9.0 overstates the leads of gossip, because its target is"
+        " within the noise of the loss and its searches omit Nesterov momentum",
+        _is_sweep_of_0_9,
+        repaired_in=3,
+        remedy=NEW_SWEEP,
+    ),
+)
+
+
+def check_known_faults(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn about results of an earlier release that are known to be wrong."""
+    for correction in CORRECTIONS:
+        if count := sum(map(correction.affects, runs)):
+            yield (
+                f"Do not rely on {count} of {pluralize(len(runs), 'run')}:"
+                f" {correction.fault}. {correction.remedy}"
+            )
+
+
+def separates(before: RunGroup, after: RunGroup) -> bool:
+    """Return whether some of the runs have a fault that was repaired in others."""
+    runs = (*before.rows, *after.rows)
+    return any(
+        any(map(correction.affects, runs)) and any(map(correction.is_repaired_in, runs))
+        for correction in CORRECTIONS
+    )
+
+
+def spans_repair(change: TimeChange | None) -> bool:
+    """Return whether a change has no ratio, because a repair `separates` its runs."""
+    return change is not None and separates(change.before, change.after)
