@@ -27,13 +27,14 @@ from dsgd_bench.io.trial_folder import TrialFolder, list_shards, shard_path
 from dsgd_bench.trace import legacy, progress, safe_read, safe_write
 from dsgd_bench.trace.progress import LoggedRows, RowLog
 
-SCHEMA = 5
+SCHEMA = 6
 """Version of the format, which includes the files of the progress folder.
 
 Version 1 does not record its rank and trial, and snapshots of versions 1 and 2 have no
 priorities. Version 4 adds ``logged_rows``, ``evaluations``, ``trained`` and the column
 ``loading``. Release 0.4.0 wrote these as version 3, so they are read in any version.
-Version 5 gives the names of the optimizer's arrays a prefix.
+Version 5 gives the names of the optimizer's arrays a prefix. In version 6, the
+snapshots and the evaluated model may be running averages, whose state is in the arrays.
 """
 
 READABLE_SCHEMAS = range(1, SCHEMA + 1)

@@ -34,7 +34,7 @@ from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.segments import SegmentResult
 
 EVALUATED_MODEL = "evaluated model"
-"""Name of the saved model if the state's has ballast, or a plug-in yields another."""
+"""Name of the saved model to evaluate, if it may differ from the algorithm's."""
 
 ROUNDING_DIGITS = 9
 """Decimals to which multiples of ``measure.evaluate_every`` are rounded."""
@@ -170,6 +170,7 @@ class PausedTraining(SegmentPlan):
         if (
             loader.is_pinned(self._trial.algorithm.kind)
             or self._trial.compute.parameters
+            or self._trial.measure.average_window
         ):
             state[EVALUATED_MODEL] = self.result.final.x
         return {name: np.array(arrays.to_host(array)) for name, array in state.items()}

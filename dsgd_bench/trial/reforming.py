@@ -190,7 +190,8 @@ class Reforming(SegmentPlan):
         self._budget_gradients = gradient_limit(budget, workers, batch, epoch)
         self.budget_seconds = trial.budget.seconds or math.inf
         self.is_clock_running = False
-        self._model: Array | None = None
+        self._model: Array | None = None  # the one to evaluate
+        self._iterate: Array | None = None
 
         self.state = state = self._restore_state()
         world.ledger.steps = state.step
@@ -271,7 +272,7 @@ class Reforming(SegmentPlan):
         return world.agree(report._replace(gradients=gradients), _Report.combine)
 
     def _discard_state(self) -> None:
-        self.state, self._model = CheckpointState(), None
+        self.state, self._model, self._iterate = CheckpointState(), None, None
         if self._live is not None:
             self._live.remove(self._world.rank, self.report.end)
 
@@ -280,7 +281,7 @@ class Reforming(SegmentPlan):
         arrays = state.export() if self.report.stopped else state.export_portable()
         saved = {name: array.copy() for name, array in arrays.items()}
         if not self.report.stopped:
-            model = cast(Array, self._model)  # a plug-in's may be elsewhere
+            model = cast(Array, self._iterate)  # a plug-in's may be elsewhere
             saved["model"] = add_ballast(self.runtime.exchanged, model)
         row = self.rows[-1]
         steps = self._world.ledger.steps - sum(past.steps for past in self.rows[:-1])
@@ -306,7 +307,7 @@ class Reforming(SegmentPlan):
                     stop = resources.enter_context(EventStop(fabric, workers))
                     segment.event_stop = stop
             result = segment.run(self._trial.budget, self._record)
-        self._model = result.final.x
+        self._model, self._iterate = result.final.x, result.iterate
         batches = membership.sample_offset + _drawn(self.state.arrays) * workers
         ended = result.stopped, segment.exhausted
         return _Report(segment.began, result.final.time, 0, batches, *ended)

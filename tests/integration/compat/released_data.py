@@ -39,6 +39,7 @@ TRACE_FORMATS = {
     "trace-12": 12,
     "f86e01b3": 12,
     "trace-13": 13,
+    "trace-14": 14,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -53,7 +54,12 @@ CHECKPOINT_FORMATS = {
     "d02bd815": 5,
     "f86e01b3": 5,
 }
-LONG_TRIAL_FORMATS = {"long-trials-0.4.0": 3, "formats-0.5.0": 4, "checkpoint-5": 5}
+LONG_TRIAL_FORMATS = {
+    "long-trials-0.4.0": 3,
+    "formats-0.5.0": 4,
+    "checkpoint-5": 5,
+    "checkpoint-6": 6,
+}
 """Fixture -> the format of its checkpoints, which have a progress folder."""
 
 OTHER_FORMATS = {
@@ -65,6 +71,7 @@ OTHER_FORMATS = {
         5: ("diagnosis-5", "archive.db"),
         6: ("archive-6", "archive.db"),
         7: ("commands-1", "archive.db"),
+        8: ("summary-8", "archive.db"),
     },
     "bundle": {1: ("a1bab741", "additions.tar.gz"), 2: ("commands-1", "bundle.tar.gz")},
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
@@ -77,6 +84,7 @@ OTHER_FORMATS = {
         2: ("formats-0.5.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         3: ("formats-0.6.0", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         4: ("snapshot-4", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
+        5: ("checkpoint-6", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json")},
@@ -104,6 +112,7 @@ OTHER_FORMATS = {
         5: ("diagnosis-5", "summary.json"),
         6: ("diagnosis-6", "summary.json"),
         7: ("commands-1", "results/corrected/summary.json"),
+        8: ("summary-8", "results/corrected/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

@@ -6,7 +6,9 @@ import dsgd_bench as db
 from dsgd_bench.tools.bundles import bundle
 from tests.integration.compat.released_data import unpack
 
-pytestmark = pytest.mark.parametrize("fixture", ["commands-0.8.0", "commands-1"])
+pytestmark = pytest.mark.parametrize(
+    "fixture", ["commands-0.8.0", "commands-1", "summary-8"]
+)
 
 
 def test_the_mistaken_target_is_read_but_left_out(fixture, tmp_path):

@@ -1,0 +1,58 @@
+"""The running average of a rank's weights, which is evaluated in place of its model.
+
+The loss of SGD's iterates is noisy, so the step at which it meets a target is partly
+luck. A mean over differing replicas removes some of that noise, which would favor
+gossip. With ``measure.average_window``, every algorithm gets the same smoothing.
+"""
+
+import numpy as np
+
+from dsgd_bench import arrays
+from dsgd_bench.arrays import Array, updates
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+
+STATE_NAME = "measure.average_window"
+"""Prefix of the checkpoint arrays, which must differ from those of any algorithm."""
+
+
+class RunningAverage:
+    """The average ``a += (x - a) / (1 + window * step)`` of one rank's models.
+
+    Its mean age is ``window / (1 + window)`` of the rank's steps. That is the same
+    fraction of the time for a straggler, a server and any batch size. The algorithm
+    never sees the average.
+
+    Parameters
+    ----------
+    like : array of shape (dim,)
+        A model without ballast, which determines shape, dtype and device.
+    window : float
+        The value of ``measure.average_window``.
+    state : CheckpointState
+        Keeps the average across stops, pauses and failures.
+
+    Attributes
+    ----------
+    model : array of shape (dim,)
+        The average so far.
+    """
+
+    def __init__(self, like: Array, window: float, state: CheckpointState) -> None:
+        model, steps = np.zeros_like(like), np.zeros(1, np.int64)
+        self.model: Array = state.keep(f"{STATE_NAME} model", model, portable=True)
+        self._steps = state.keep(f"{STATE_NAME} steps", steps, portable=True).data
+        self._window = window
+        self._scratch = arrays.Scratch(like)
+        self._has_started = False
+
+    def add(self, x: Array) -> None:
+        """Add a yielded model; the first one of a segment precedes its steps."""
+        if self._has_started:
+            self._steps[0] += 1
+            weight = 1.0 / (1.0 + self._window * self._steps[0])
+            # With a decay of -1, SGD's fused kernel computes a + weight * (x - a).
+            updates.descend(self.model, x, -weight, -1.0, self._scratch)
+            arrays.finish(self.model)  # the algorithm's threads may overwrite `x`
+        elif not self._steps[0]:
+            arrays.copy(x, self.model)
+        self._has_started = True
