@@ -84,6 +84,8 @@ def divide_batch(
     # Bisect for the common finishing time, then hand out the remainder one by one.
     early, late = 0.0, (total + fixed) / speed.min()
     for _ in range(60):
+        if (late - early) * speed.max() < 1:  # at most one more sample for each rank
+            break
         middle = (early + late) / 2
         fits = np.clip(np.floor(middle * speed - fixed), low, limit).sum() <= total
         early, late = (middle, late) if fits else (early, middle)
