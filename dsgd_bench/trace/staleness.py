@@ -10,7 +10,11 @@ the family ``sets``, a gradient counts as earlier once it has been computed. The
 variable ``included``, which counts the gradients that a model contains, can be too low
 but never too high. The *loose* staleness counts the earlier gradients that at least one
 worker is still missing. In OSGP and SWIFT, ``age`` is negative if the sender was ahead.
+
+Simultaneous events, which are common in a simulation, are ordered by rank.
 """
+
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -25,17 +29,24 @@ def concurrent_gradients(start: Table, duration: Table) -> Table:
     A step reads its model when it starts and applies its gradient when it ends
     (AD-PSGD, arXiv:1710.06952: the gradient at t is evaluated at x_i of t - tau_t).
     """
-    ends = start + duration
+    starts, ends = _order_by_rank(start), _order_by_rank(start + duration)
     finite = np.isfinite(ends)
-    tau = np.full_like(ends, np.nan)
-    tau[finite] = _count_between(ends[finite], start[finite], ends[finite])
+    tau = np.full_like(start, np.nan)
+    tau[finite] = _count_between(ends[finite], starts[finite], ends[finite])
     for rank, recorded in enumerate(finite):  # subtract the rank's own gradients
-        since, until = start[rank, recorded], ends[rank, recorded]
+        since, until = starts[rank, recorded], ends[rank, recorded]
         tau[rank, recorded] -= _count_between(until, since, until)
     return tau
 
 
-def _count_between(times: Table, since: Table, until: Table) -> Table:
+def _order_by_rank(times: Table) -> NDArray[Any]:
+    """Return keys that sort by time and then by rank, as complex numbers do."""
+    return times + 1j * np.arange(len(times))[:, None]
+
+
+def _count_between(
+    times: NDArray[Any], since: NDArray[Any], until: NDArray[Any]
+) -> Table:
     """Count the `times` strictly between each pair of `since` and `until`."""
     times = np.sort(times)
     before = np.searchsorted(times, until, side="left")
@@ -54,8 +65,8 @@ def missing_gradients(created: Table, included: Table) -> Table:
     included : array of shape (ranks, steps)
         Number of gradients, from all workers, in the model at which it was evaluated.
     """
-    times = np.sort(created[np.isfinite(created)])
-    before = np.searchsorted(times, created, side="left")
+    keys = _order_by_rank(created)
+    before = np.searchsorted(np.sort(keys[np.isfinite(keys)]), keys, side="left")
     finite = np.isfinite(created) & np.isfinite(included)
     # Clamp at 0, because the clocks of different hosts disagree by microseconds.
     return np.where(finite, np.maximum(before - included, 0.0), np.nan)

@@ -247,6 +247,8 @@ def _mean_staleness_range(summary: ConfigSummary) -> tuple[float, float]:
         steps_in_flight = sending * others / sent
         # A sum keeps growing while the previous one is in flight.
         gradients_per_message = max(gradients_per_message, ceil(steps_in_flight))
+        # Workers in lockstep all just miss each other's sums, which adds half a step.
+        steps_in_flight = max(steps_in_flight, ceil(steps_in_flight) - 0.5)
     return others, others * ((gradients_per_message + 1) / 2 + steps_in_flight)
 
 

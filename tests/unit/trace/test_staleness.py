@@ -57,6 +57,16 @@ def test_unsent_gradients_count_as_missing():
     )
 
 
+def test_simultaneous_gradients_count_as_if_the_ranks_took_turns():
+    start = np.tile([0.0, 1.0, 2.0], (4, 1))
+    ones, staggered = np.ones_like(start), start + 1e-9 * np.arange(4)[:, None]
+    missing = missing_gradients(start + 1, included=4 * start)
+    assert missing.T.tolist() == [[0, 1, 2, 3]] * 3
+    np.testing.assert_array_equal(
+        concurrent_gradients(start, ones), concurrent_gradients(staggered, ones)
+    )
+
+
 def arrays(**changed):
     table = np.array([[0.0, 1.0], [0.0, 1.0]])
     names = ("start", "snapshot", "compute", "injected", "duration", "included")
