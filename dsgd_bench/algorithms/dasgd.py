@@ -11,7 +11,8 @@ Each gradient is applied individually, so lr = lr_round / n. Worker i repeats
 
 A helper thread receives the other workers' sums during the gradient. Under SGD, one
 pass then updates the momentum, the replica and the sum, and adds what has arrived. If
-the previous sum is still in flight, the next one is held back and keeps growing.
+the previous sum is still in flight, the next one is held back and keeps growing. The
+sums of a small model on one node are read directly from shared memory instead.
 
 The paper uses plain SGD. With any other optimizer, the change that it makes replaces
 -lr g. Every replica still receives the same updates, so they converge to one model.
@@ -27,6 +28,7 @@ from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.buffers import gradient_buffer, is_memory_scarce
 from dsgd_bench.algorithms.facts import Facts, Setup
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.sums.running_sums import RunningSums, suits_running_sums
 from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.spec.ranges import NonNegativeInt
 from dsgd_bench.spec.search_space import Log, SearchSpace
@@ -84,10 +86,7 @@ def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
         recommends; a worker then sends about one model per gradient.
     """
     g = gradient_buffer(worker, x)
-    unbuffered = every == 1 and is_memory_scarce(worker, x)
-    with SumReplicas(
-        worker.fabric, x, worker.state, in_place=True, unbuffered=unbuffered
-    ) as replicas:
+    with open_replicas(worker, x, every) as replicas:
         while True:
             yield x
             worker.gradient(x, out=g)
@@ -97,7 +96,18 @@ def dasgd(x: Array, worker: Worker, *, every: NonNegativeInt = 1) -> Steps:
             replicas.record()
 
 
-def update_replica_and_sum(worker: Worker, replicas: SumReplicas, g: Array) -> None:
+def open_replicas(worker: Worker, x: Array, every: int) -> SumReplicas | RunningSums:
+    """Return the exchange of the sums, with `x` as the replica; collective."""
+    fabric, state = worker.fabric, worker.state
+    if suits_running_sums(fabric, x) and not worker.in_training_loop:
+        return RunningSums(fabric, x, state)
+    unbuffered = every == 1 and is_memory_scarce(worker, x)
+    return SumReplicas(fabric, x, state, in_place=True, unbuffered=unbuffered)
+
+
+def update_replica_and_sum(
+    worker: Worker, replicas: SumReplicas | RunningSums, g: Array
+) -> None:
     """Add the optimizer's change to x_i and D_i, and the arrived sums to x_i."""
     if rule := worker.optimizer.sgd_rule:  # in one pass
         replicas.step(g, worker.optimizer.velocity, rule)
