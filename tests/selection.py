@@ -41,6 +41,7 @@ QUICK = (
     "unit/report/figures/key",
     "unit/slowdowns",
     "unit/study/ranks/test_rank_launcher.py",
+    "unit/study/stacked/test_search_table.py",
     "unit/trace/test_reader.py",
     "unit/trace/test_time_to_target.py",
     "unit/trial/test_ballast.py",

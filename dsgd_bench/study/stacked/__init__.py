@@ -1,0 +1,1 @@
+"""Stacked runs: many trainings in one simulation, and the grid search over them."""
