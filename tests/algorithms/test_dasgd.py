@@ -243,7 +243,8 @@ def test_only_straggler_gradients_are_very_stale() -> None:
     # the others finish before its last gradient does
     result = slow[np.isfinite(slow)][:-1]
     np.testing.assert_allclose(result, 10 * 3, rtol=0, atol=3)
-    assert np.nanmax(others) <= 3  # simultaneous gradients, and the straggler's
+    # two fast peers' simultaneous and previous gradients, and the straggler's
+    assert np.nanmax(others) <= 2 * 2 + 1
     assert np.nanmean([slow, *others]) == pytest.approx(3, rel=0.05)
 
 
