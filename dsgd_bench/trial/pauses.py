@@ -27,7 +27,7 @@ from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.budget import gradient_limit
-from dsgd_bench.trial.plan import SegmentEnd, SegmentPlan
+from dsgd_bench.trial.plan import ITERATE, SegmentEnd, SegmentPlan, pack_model
 from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY, PAUSE_REMEDY
 from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
 from dsgd_bench.trial.scoring.evaluation import TimedModel
@@ -87,7 +87,9 @@ class PausedTraining(SegmentPlan):
         end = SegmentEnd.agree(fabric, self.result.final.time, offsets)
         steps = self.result.final.steps
         trained = self._is_exhausted(self.count_gradients(steps), end.elapsed)
-        state = {"model": self.result.final.x.copy()} if trained else self._copy_state()
+        state = pack_model(self.result.final) if trained else self._export_state()
+        # The next segment may reuse the memory of these arrays.
+        state = {name: np.array(arrays.to_host(x)) for name, x in state.items()}
         if self.saves:
             self._save(state, end, trained=trained)
         self.shard.end_segment(end.origin)
@@ -159,8 +161,8 @@ class PausedTraining(SegmentPlan):
             return TimedModel(arrays.to_host(self.runtime.problem.initial()), 0, 0.0)
         return saved_model(self._checkpoint)
 
-    def _copy_state(self) -> Arrays:
-        """Copy the state to the host, since the next segment may reuse its memory."""
+    def _export_state(self) -> Arrays:
+        """Return the arrays that the next segment and an evaluation need."""
         state = self.result.state.export()
         if self.fabric.agree(INCOMPLETE in state, any):
             raise ConfigError(
@@ -172,11 +174,12 @@ class PausedTraining(SegmentPlan):
             or self._trial.compute.parameters
             or self._trial.measure.average_window
         ):
-            state[EVALUATED_MODEL] = self.result.final.x
-        return {name: np.array(arrays.to_host(array)) for name, array in state.items()}
+            state |= pack_model(self.result.final, EVALUATED_MODEL)
+        return state
 
 
 def saved_model(checkpoint: Checkpoint) -> TimedModel:
     """Return the model to evaluate at a checkpoint."""
     x = checkpoint.arrays.get(EVALUATED_MODEL, checkpoint.arrays["model"])
-    return TimedModel(x, checkpoint.step, checkpoint.elapsed)
+    iterate = checkpoint.arrays.get(ITERATE)
+    return TimedModel(x, checkpoint.step, checkpoint.elapsed, iterate)

@@ -23,6 +23,7 @@ from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.resuming import StartingPoint
 from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
+from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.segments import Segment, SegmentResult
 from dsgd_bench.trial.worker import Recorder
@@ -32,6 +33,16 @@ if TYPE_CHECKING:
 
 ClockOffsets = tuple[tuple[float, float], tuple[float, float]]
 """`Fabric.clock_offset` before and after a run segment."""
+
+ITERATE = "evaluated iterate"
+"""Name of `TimedModel.iterate` in a checkpoint."""
+
+
+def pack_model(model: TimedModel, name: str = "model") -> Arrays:
+    """Return the checkpoint arrays of a model that is yet to be evaluated."""
+    if model.iterate is None:
+        return {name: model.x}
+    return {name: model.x, ITERATE: model.iterate}
 
 
 class SegmentEnd(NamedTuple):
@@ -133,7 +144,7 @@ class SegmentPlan:
     def save_final_model(self, min_seconds: float = 0.0) -> None:
         """Spare the next run a complete training, if it took at least `min_seconds`."""
         if (end := self._unsaved_end) and end.elapsed >= min_seconds:
-            self._save({"model": self.result.final.x}, end, trained=True)
+            self._save(pack_model(self.result.final), end, trained=True)
             self._unsaved_end, self.is_saved = None, True
 
     def count_gradients(self, steps: float) -> int:

@@ -190,8 +190,8 @@ class Reforming(SegmentPlan):
         self._budget_gradients = gradient_limit(budget, workers, batch, epoch)
         self.budget_seconds = trial.budget.seconds or math.inf
         self.is_clock_running = False
-        self._model: Array | None = None  # the one to evaluate
-        self._iterate: Array | None = None
+        self._model: Array | None = None
+        self._iterate: Array | None = None  # see `TimedModel`
 
         self.state = state = self._restore_state()
         world.ledger.steps = state.step
@@ -216,9 +216,11 @@ class Reforming(SegmentPlan):
             return True
         if self._model is None:  # a use of a failed worker's model must show
             self._model = np.full_like(self.runtime.problem.initial(), math.nan)
+            if self._trial.measure.average_window:
+                self._iterate = self._model
         state = CheckpointState()
         state.arrays = {**self.state.saved, ROWS: np.array(self.rows, float)}
-        final = TimedModel(self._model, world.ledger.steps, report.end)
+        final = TimedModel(self._model, world.ledger.steps, report.end, self._iterate)
         self.result = SegmentResult(final, report.end, state, report.stopped)
         self.shard.segment_rows = self.rows
         self.memberships = world.agree(self.rows, Segments.from_rows)
@@ -281,8 +283,9 @@ class Reforming(SegmentPlan):
         arrays = state.export() if self.report.stopped else state.export_portable()
         saved = {name: array.copy() for name, array in arrays.items()}
         if not self.report.stopped:
-            model = cast(Array, self._iterate)  # a plug-in's may be elsewhere
-            saved["model"] = add_ballast(self.runtime.exchanged, model)
+            # A plug-in's model may be outside the state.
+            model = self._model if self._iterate is None else self._iterate
+            saved["model"] = add_ballast(self.runtime.exchanged, cast(Array, model))
         row = self.rows[-1]
         steps = self._world.ledger.steps - sum(past.steps for past in self.rows[:-1])
         self.state = CheckpointState(row.first_step + steps, saved=saved)
@@ -307,7 +310,7 @@ class Reforming(SegmentPlan):
                     stop = resources.enter_context(EventStop(fabric, workers))
                     segment.event_stop = stop
             result = segment.run(self._trial.budget, self._record)
-        self._model, self._iterate = result.final.x, result.iterate
+        self._model, self._iterate = result.final.x, result.final.iterate
         batches = membership.sample_offset + _drawn(self.state.arrays) * workers
         ended = result.stopped, segment.exhausted
         return _Report(segment.began, result.final.time, 0, batches, *ended)

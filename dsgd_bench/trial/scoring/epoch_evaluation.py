@@ -101,16 +101,16 @@ class EpochEvaluation:
     def evaluate(self, model: TimedModel, epoch: float, *, is_final: bool) -> None:
         """Add the evaluation of the models that the ranks hold after `epoch` epochs."""
         row, serves = Evaluations.empty(1), self._fabric.rank >= self._workers
-        if self._settings.servers:  # their parts add up
-            mean = self._sum(model.x, contributes=serves)
-        else:
-            mean = self._sum(model.x, contributes=True, divisor=self._workers)
+        mean = self._combine(model.x)
         result = self._score(mean)
         self._store_average(row, result, mean)
         row.time[0] = row.copy_time[0] = model.time
         row.copy_steps[0] = model.steps
-        if not serves:
+        if model.iterate is None:
             difference = model.x - mean
+        else:
+            difference = model.iterate - self._combine(model.iterate)
+        if not serves:
             row.distance_squared[0] = difference @ difference
         is_control = ALGORITHMS[self._trial.algorithm.kind].control
         if self._settings.identical:
@@ -123,6 +123,12 @@ class EpochEvaluation:
         self._fabric.barrier()  # a rank whose evaluation has failed never arrives
         if self._fabric.rank == 0:
             self._describe(result, epoch, model.time).write(self._folder)
+
+    def _combine(self, x: Array) -> Array:
+        """Return the model of the servers, or else the mean of the workers' models."""
+        if self._settings.servers:  # their parts add up
+            return self._sum(x, contributes=self._fabric.rank >= self._workers)
+        return self._sum(x, contributes=True, divisor=self._workers)
 
     def _sum(self, x: Array, *, contributes: bool, divisor: int = 1) -> Array:
         """Return the sum of the contributing ranks' vectors, divided by `divisor`."""

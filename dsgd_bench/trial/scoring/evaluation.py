@@ -10,6 +10,7 @@ import hashlib
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import fields
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -53,11 +54,17 @@ ProgressCallback = Callable[[int, int], None]
 
 
 class TimedModel(Struct, frozen=True):
-    """A rank's model, the steps it contains, and its time in seconds."""
+    """A rank's model, the steps it contains, and its time in seconds.
+
+    If `x` is the running average at the end of a segment, `iterate` is the algorithm's
+    own model. The consensus distance is then that of the iterates, because the
+    verification needs it: replicas that must end equal have had different histories.
+    """
 
     x: Array
     steps: int
     time: float
+    iterate: Array | None = None
 
 
 class EvaluationSettings(Struct, frozen=True):
@@ -421,24 +428,34 @@ class _SnapshotEvaluator:
         else:
             omitted = candidate.outdated + candidate.absent
             contributes, divisor = self._fabric.rank not in omitted, size - len(omitted)
-        distance_squared = 0.0
-        for start in range(0, model.x.size, self._block.size):
-            local = model.x[start : start + self._block.size]
-            is_whole = local.size == self._block.size  # the fabric knows no views
-            mean = self._block if is_whole else self._block[: local.size]
-            np.copyto(mean, local if contributes else 0.0)
-            self._fabric.average(mean)
-            mean *= size / divisor
-            if out is not None:
-                out[start : start + local.size] = mean
-            difference = np.subtract(local, mean, out=mean)
-            distance_squared += float(difference @ difference)
+        reduce = partial(self._reduce, contributes=contributes, scale=size / divisor)
+        distance_squared = reduce(model.x, out)
+        if model.iterate is not None:
+            distance_squared = reduce(model.iterate, None)
         table.time[number], table.copy_steps[number] = candidate.time, steps
         table.copy_time[number] = math.nan if is_absent else model.time
         if candidate.holders and not contributes:  # this rank had that model earlier
             distance_squared = 0.0
         if not self._serves and not is_absent:
             table.distance_squared[number] = distance_squared
+
+    def _reduce(
+        self, x: Array, out: Array | None, *, contributes: bool, scale: float
+    ) -> float:
+        """Average the ranks' `x` into `out`; return this rank's squared distance."""
+        distance_squared = 0.0
+        for start in range(0, x.size, self._block.size):
+            local = x[start : start + self._block.size]
+            is_whole = local.size == self._block.size  # the fabric knows no views
+            mean = self._block if is_whole else self._block[: local.size]
+            np.copyto(mean, local if contributes else 0.0)
+            self._fabric.average(mean)
+            mean *= scale
+            if out is not None:
+                out[start : start + local.size] = mean
+            difference = np.subtract(local, mean, out=mean)
+            distance_squared += float(difference @ difference)
+        return distance_squared
 
     def _is_absent(self, number: int) -> bool:
         return self._fabric.rank in self._candidates[number].absent

@@ -189,9 +189,23 @@ class LiveEvaluation:
         latest.times[list(self._absent)] = math.nan
         self._final = EvaluationPoint(self._count, end)
         self._visit(end)
+        if finals[0].iterate is not None:
+            iterates = np.array([final.iterate for final in finals])
+            self._store_distances(self._results[self._final], iterates)
         rows = [self._results[point] for point in sorted(self._results)]
         names = [field.name for field in fields(Evaluations)]
         return Evaluations(*(np.array([getattr(r, n) for r in rows]) for n in names))
+
+    @np.errstate(all="ignore")
+    def _store_distances(self, row: Evaluations, iterates: Array) -> None:
+        """Store the consensus distance of the final iterates; see `TimedModel`."""
+        living = self._latest.living(self._workers)
+        if self._settings.servers:
+            mean = iterates[self._workers :].sum(axis=0)
+        else:
+            mean = iterates[living].mean(axis=0)
+        deviations = iterates[living] - mean
+        row.distance_squared[living] = np.einsum("ij,ij->i", deviations, deviations)
 
     def _visit(self, time: float) -> None:
         """Handle a time at which the stored models were the current ones."""
