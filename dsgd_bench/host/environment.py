@@ -73,6 +73,9 @@ SITE_MPI_VARIABLES = {
 MPI_MODULES = ("mpich", "openmpi", "ompi", "impi", "intelmpi", "intel-mpi", "mvapich")
 """Substrings that identify an environment module as providing an MPI library."""
 
+NETMOD_VARIABLES = ("MPIR_CVAR_CH4_NETMOD", "MPIR_PARAM_CH4_NETMOD", "MPICH_CH4_NETMOD")
+"""The names under which MPICH reads its network module."""
+
 
 def read_integer(name: str, variables: Mapping[str, str] | None = None) -> int | None:
     """Return the integer in an environment variable, or None if it is not set.
@@ -227,6 +230,12 @@ def site_mpi(variables: Mapping[str, str]) -> str:
         if any(keyword in module.lower() for keyword in MPI_MODULES):
             return f"the module {module}"
     return ""
+
+
+def selects_libfabric(variables: Mapping[str, str]) -> bool:
+    """Return whether the variables make MPICH use libfabric instead of UCX."""
+    values = (variables.get(name, "") for name in NETMOD_VARIABLES)
+    return next(filter(None, values), "").lower() == "ofi"
 
 
 def shadowing_warning(library: str | None, variables: Mapping[str, str]) -> str:

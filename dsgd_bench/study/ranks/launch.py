@@ -19,7 +19,7 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import step
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment, missing_mpi, provenance
-from dsgd_bench.host.environment import THREAD_VARIABLES
+from dsgd_bench.host.environment import THREAD_VARIABLES, selects_libfabric
 from dsgd_bench.spec.machine import UNSET, Machine
 
 MPIEXEC_NAMES = (
@@ -56,6 +56,13 @@ this setting.
 
 Without RDMA, MPICH 5.0.2 prefers libfabric's provider ``sockets``, with which
 ``MPI_Init`` intermittently hangs. Excluding it selects ``tcp``.
+"""
+
+LIBFABRIC_VARIABLES = {"UCX_MEM_EVENTS": "n"}
+"""Settings for MPICH over libfabric, which must be in place when the library loads.
+
+A build with both network modules also loads UCX, which takes over ``sbrk``. libfabric
+then misses that the heap has shrunk, and transfers old pages over RDMA.
 """
 
 OPENMPI_WHEEL_VARIABLES = {"OMPI_MCA_osc": "^ucx"}
@@ -170,7 +177,7 @@ def launcher_environment(
         defaults |= _openmpi_variables(
             bundled=Path(executable).parent == Path(python).parent
         )
-    defaults |= ucx_variables({**inherited, **env})
+    defaults |= ucx_variables({**defaults, **inherited, **env})
     if oversubscribes_cores(ranks, machine, inherited):
         defaults |= YIELD_VARIABLES[mpi_family(executable)]
     defaults |= {"PYTHONSAFEPATH": "1"}  # for subprocesses of the ranks
@@ -180,10 +187,13 @@ def launcher_environment(
 
 
 def ucx_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the default settings for the UCX transports that `variables` select."""
+    """Return the default settings of UCX for the transports that `variables` select."""
     transports = variables.get("UCX_TLS", "").split(",")
     over_tcp = "tcp" in transports and NON_RDMA_TRANSPORTS.issuperset(transports)
-    return dict(UCX_TCP_VARIABLES) if over_tcp else {}
+    defaults = dict(UCX_TCP_VARIABLES) if over_tcp else {}
+    if selects_libfabric(variables):
+        defaults |= LIBFABRIC_VARIABLES
+    return defaults
 
 
 def _resolve_launcher(machine: Machine, python: str) -> list[str]:

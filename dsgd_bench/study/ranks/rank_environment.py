@@ -48,23 +48,27 @@ GTL_LIBRARY = b"/libmpi_gtl_"
 """Start of the file names of Cray's GPU transport layer, for CUDA and for ROCm."""
 
 
-def raise_open_file_limit() -> None:
-    """Raise the soft limit on open files to the hard one; not for a user's process.
+def raise_limits() -> None:
+    """Raise soft resource limits to the hard ones; not for a user's process.
 
-    Open MPI's ``osc/ucx`` over TCP leaves sockets open after every trial with windows.
+    Open MPI's ``osc/ucx`` over TCP leaves sockets open after every trial with windows,
+    and RDMA locks the memory of every window and message.
     """
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # macOS rejects its own unlimited hard limit
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    for limit in (resource.RLIMIT_NOFILE, resource.RLIMIT_MEMLOCK):
+        _, hard = resource.getrlimit(limit)
+        with suppress(ValueError, OSError):  # macOS rejects its own unlimited limit
+            resource.setrlimit(limit, (hard, hard))
 
 
 def prepare(swept: Collection[str] = ()) -> None:
     """Set this process's variables, except those that its trial sweeps."""
     for name in step.shell_variables(os.environ):
         del os.environ[name]
-    for name, value in default_variables(os.environ).items():
-        if name not in swept:
-            os.environ.setdefault(name, value)
+    # UCX's settings depend on the network module, which the first defaults may select.
+    for choose_defaults in (default_variables, launch.ucx_variables):
+        for name, value in choose_defaults(os.environ).items():
+            if name not in swept:
+                os.environ.setdefault(name, value)
     if os.environ.get("CXI_FORK_SAFE") == "0":  # libcxi takes any value for yes
         for name in FORK_VARIABLES.keys() - swept:
             os.environ.pop(name, None)
@@ -72,7 +76,7 @@ def prepare(swept: Collection[str] = ()) -> None:
 
 def default_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the settings for this node and for the launcher that set `variables`."""
-    defaults = launch.ucx_variables(variables)
+    defaults: dict[str, str] = {}
     cma.disable_if_forbidden(defaults)
     if SLINGSHOT_DEVICES.exists():
         defaults |= FORK_VARIABLES

@@ -112,7 +112,7 @@ def main(path: Path, probe: str | None = None, *, is_series: bool = False) -> in
         job = Job.read(path)
         loader.trust(job.trial.sources)
         seconds = extend_watchdog(job.trial, job.machine.watchdog)
-        rank_environment.raise_open_file_limit()
+        rank_environment.raise_limits()
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
             fabric = connect(job.trial.mpi_ranks, swept=job.trial.env)
             gc.freeze()  # scanning the imported modules costs a tenth of the start-up
@@ -250,7 +250,7 @@ def _report_abort(folder: TrialFolder | None, message: str) -> None:
 
 def connect_with_watchdog(ranks: int | None = None) -> "MpiFabric":
     """Call `connect` under a watchdog, for use outside a trial."""
-    rank_environment.raise_open_file_limit()
+    rank_environment.raise_limits()
     with _startup_watchdog(TIMEOUT_SECONDS, heartbeat_file=_heartbeat_file()):
         return connect(ranks)
 

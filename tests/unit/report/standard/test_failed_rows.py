@@ -44,7 +44,8 @@ def test_the_other_rows_are_ranked_as_if_the_failed_one_were_absent(failed, fini
     assert winners == answer(others)[1]
     assert f"The ranking lacks {failed}, which failed" in text
     assert ("no row is known to beat allreduce" in text) == (failed == "allreduce")
-    assert text.count("SIGSEGV. Try export MPIR_CVAR_CH4_NETMOD=ofi.") == 1
+    advice = "Try export MPIR_CVAR_CH4_NETMOD=ofi UCX_MEM_EVENTS=n."
+    assert text.count(f"SIGSEGV. {advice}") == 1
 
 
 @pytest.mark.slow

@@ -198,7 +198,11 @@ PMI2_MACHINE = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
 
 @pytest.mark.parametrize(
     ("name", "default", "own"),
-    [("MPIR_CVAR_CH4_NETMOD", "ofi", "ucx"), ("FI_PROVIDER", "^sockets", "verbs")],
+    [
+        ("MPIR_CVAR_CH4_NETMOD", "ofi", "ucx"),
+        ("FI_PROVIDER", "^sockets", "verbs"),
+        ("UCX_MEM_EVENTS", "n", "y"),
+    ],
 )
 def test_mpich_wheel_uses_libfabric_under_pmi2(name, default, own, host, tmp_path):
     _, python = host("mpich")
@@ -209,6 +213,14 @@ def test_mpich_wheel_uses_libfabric_under_pmi2(name, default, own, host, tmp_pat
     assert name not in launch.launcher_environment(4, Machine(), python, {})
     site = str(tmp_path / "no-mpiexec-here" / "python")
     assert name not in launch.launcher_environment(4, PMI2_MACHINE, site, {})
+
+
+@pytest.mark.parametrize("launcher", [Machine().launcher, PMI2_MACHINE.launcher])
+@pytest.mark.parametrize(("netmod", "events"), [("ofi", "n"), ("ucx", None)])
+def test_ucx_hooks_are_off_only_over_libfabric(launcher, netmod, events, host):
+    machine = Machine(launcher=launcher, env={"MPIR_CVAR_CH4_NETMOD": netmod})
+    variables = launch.launcher_environment(2, machine, host("mpich")[1], {})
+    assert variables.get("UCX_MEM_EVENTS") == events
 
 
 def test_resolves_mpiexec_after_a_wrapper_program(host):

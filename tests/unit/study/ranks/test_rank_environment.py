@@ -11,6 +11,7 @@ from dsgd_bench.study.ranks import launch, rank_environment, rank_process
 
 CRAY = "MPI VERSION    : CRAY MPICH version 8.1.30.1 (ANL base 3.4a2)"
 PMI2_STEP = {"SLURM_JOB_ID": "7", "SLURM_STEP_ID": "2", "PMI_JOBID": "7.2"}
+OFI, NO_HOOKS = {"MPIR_CVAR_CH4_NETMOD": "ofi"}, {"UCX_MEM_EVENTS": "n"}
 
 
 @pytest.fixture
@@ -34,8 +35,12 @@ def prepared(monkeypatch, tmp_path):
     ("variables", "added"),
     [
         ({}, {}),
-        (PMI2_STEP, launch.WHEEL_PMI2_VARIABLES),
-        (PMI2_STEP | {"FI_PROVIDER": "verbs"}, {"MPIR_CVAR_CH4_NETMOD": "ofi"}),
+        (PMI2_STEP, launch.WHEEL_PMI2_VARIABLES | NO_HOOKS),
+        (PMI2_STEP | {"FI_PROVIDER": "verbs"}, OFI | NO_HOOKS),
+        (PMI2_STEP | {"UCX_MEM_EVENTS": "y"}, launch.WHEEL_PMI2_VARIABLES),
+        (PMI2_STEP | {"MPIR_CVAR_CH4_NETMOD": "ucx"}, {"FI_PROVIDER": "^sockets"}),
+        (OFI, NO_HOOKS),
+        ({"MPICH_CH4_NETMOD": "OFI", "MPI4PY_LIBMPI": "/site/libmpi.so"}, NO_HOOKS),
         (PMI2_STEP | {"MPI4PY_LIBMPI": "/site/libmpi.so"}, {}),
         (PMI2_STEP | {"MPI_LOCALRANKID": "0"}, {}),  # Hydra, whose proxy is the task
         ({"PMIX_NAMESPACE": "slurm.pmix.7.2"}, {"PMIX_MCA_psec": "native"}),
@@ -56,6 +61,8 @@ def test_other_libraries_get_their_workarounds(prepared, tmp_path):
 
 def test_a_sweep_can_unset_a_default(prepared):
     assert "FI_PROVIDER" not in prepared(PMI2_STEP, swept={"FI_PROVIDER"})
+    assert "UCX_MEM_EVENTS" not in prepared(PMI2_STEP, swept=NO_HOOKS)
+    assert "UCX_MEM_EVENTS" not in prepared(PMI2_STEP, swept=OFI)
 
 
 def test_forks_are_safe_on_slingshot_unless_turned_off(prepared):
@@ -86,14 +93,15 @@ def test_gpu_support_is_turned_off_only_where_mpi_init_would_abort(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="macOS has no usable hard limit")
-def test_open_file_limit_is_raised_before_mpi_starts(monkeypatch):
+@pytest.mark.parametrize("limit", [resource.RLIMIT_NOFILE, resource.RLIMIT_MEMLOCK])
+def test_soft_limit_is_raised_before_mpi_starts(limit, monkeypatch):
     def read_limits(_ranks=None):
-        return resource.getrlimit(resource.RLIMIT_NOFILE)
+        return resource.getrlimit(limit)
 
     soft, hard = read_limits()
     monkeypatch.setattr(rank_process, "connect", read_limits)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(1024, hard - 1), hard))
+    resource.setrlimit(limit, (1024 if hard < 0 else hard // 2, hard))
     try:
         assert rank_process.connect_with_watchdog() == (hard, hard)
     finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+        resource.setrlimit(limit, (soft, hard))
