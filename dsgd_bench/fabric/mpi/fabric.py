@@ -53,6 +53,13 @@ PROGRESS_PERIOD_SECONDS = 1e-3
 IDLE_PROGRESS_PERIOD_SECONDS = 20e-3
 """That interval after `MpiFabric.relax_progress`, while no all-reduce is in flight."""
 
+UNTIL_WOKEN = -1.0
+"""That interval after `MpiFabric.start_progress_on_demand`: a lock's "no timeout"."""
+
+MIN_WAKING_BYTES = 16 * 1024
+"""Smallest all-reduce that wakes such a thread. Polls take the GIL from the gradient,
+which control values that stay in flight for several steps do not justify."""
+
 IDLE_POLL_SECONDS = 1e-3
 """Sleep between the polls of `MpiFabric.wait_idle`."""
 
@@ -365,10 +372,17 @@ class MpiFabric(Communicator):
         In measurements with three MPI libraries, only such a thread gave asynchronous
         inter-node RMA progress on all of them.
         """
+        self.start_progress_on_demand()
+        if self._progress is not None and not self._progress.is_steady:
+            self._progress.poll_steadily(period)
+
+    def start_progress_on_demand(self) -> None:
+        """Have a thread poll at least during `averaging` blocks; collective.
+
+        ``MPI_Iallreduce`` advances only inside the library, even where RMA is passive.
+        """
         if self._progress is None:
-            self._progress = _ProgressThread(
-                self.comm.Dup(), period, self._select_device
-            )
+            self._progress = _ProgressThread(self.comm.Dup(), self._select_device)
 
     def relax_progress(self) -> None:
         """Let the progress thread poll rarely, except during an `averaging` block.
@@ -376,7 +390,7 @@ class MpiFabric(Communicator):
         Each poll takes the GIL from the training thread. This suits a rank whose
         windows nobody accesses in a step, and whose threads wait for their messages.
         """
-        if self._progress is not None:
+        if self._progress is not None and self._progress.is_steady:
             self._progress.idle_period = IDLE_PROGRESS_PERIOD_SECONDS
 
     def split(self, ranks: Collection[int]) -> "MpiFabric | None":
@@ -402,6 +416,8 @@ class MpiFabric(Communicator):
             return
         part.inherit_cores(self)
         part.ledger, part.offsets = self.ledger, [self.offsets[rank] for rank in ranks]
+        if self._progress is not None and not self._progress.is_steady:
+            part.start_progress_on_demand()
         self.parts.append(part)
         yield part
         self.parts.remove(part)
@@ -467,8 +483,8 @@ class MpiFabric(Communicator):
 
     @property
     def progress_running(self) -> bool:
-        """Whether the progress thread runs."""
-        return self._progress is not None
+        """Whether the progress thread polls even without an all-reduce in flight."""
+        return self._progress is not None and self._progress.is_steady
 
     def close(self) -> None:
         """Stop the progress thread and free the communicators; collective."""
@@ -507,7 +523,7 @@ class _MpiAllReduce:
         self._entered = fabric.now()
         self._request = fabric.comm.Iallreduce(MPI.IN_PLACE, self._x, op=MPI.SUM)
         if self._progress is not None:
-            self._progress.add_transfer(self)
+            self._progress.add_transfer(self, self._x.nbytes)
         self._posted = fabric.now()
         fabric.ledger.training.transfer += self._posted - self._entered
 
@@ -524,24 +540,35 @@ class _MpiAllReduce:
 
 
 class _ProgressThread:
-    """A thread that drives RMA progress by polling the MPI library."""
+    """A thread that drives RMA and non-blocking collectives by polling MPI."""
 
-    def __init__(
-        self, comm: MPI.Intracomm, period: float, select_device: Callable[[], None]
-    ) -> None:
-        self._comm, self._period = comm, period
-        self.select_device, self.idle_period = select_device, period
+    def __init__(self, comm: MPI.Intracomm, select_device: Callable[[], None]) -> None:
+        self._comm, self._period = comm, PROGRESS_PERIOD_SECONDS
+        self.select_device, self.idle_period = select_device, UNTIL_WOKEN
         self.transfers: set[object] = set()
         self._is_stopped = False
         self._alarm = threading.Lock()  # an Event's wait costs more than the probe
+        self._alarm.acquire()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
-    def add_transfer(self, transfer: object) -> None:
+    @property
+    def is_steady(self) -> bool:
+        """Whether the thread also polls without a transfer."""
+        return self.idle_period != UNTIL_WOKEN
+
+    def poll_steadily(self, period: float) -> None:
+        """Poll every `period` seconds from now on."""
+        self._period = self.idle_period = period
+        self._wake()
+
+    def add_transfer(self, transfer: object, nbytes: int) -> None:
         """Poll at the full rate until `transfer` is removed from `transfers`."""
+        if nbytes < MIN_WAKING_BYTES and not self.is_steady:
+            return
         was_idle = not self.transfers
         self.transfers.add(transfer)
-        if was_idle and self.idle_period > self._period:
+        if was_idle and self.idle_period != self._period:
             self._wake()
 
     def _wake(self) -> None:

@@ -119,6 +119,8 @@ def _preflight(fabric: "MpiFabric", mode: str) -> preflight.PreflightResult:
     result = _PREFLIGHT_RESULTS[fabric.size]
     if result.thread:
         fabric.start_progress()
+    elif mode == "auto" and fabric.size > 1:
+        fabric.start_progress_on_demand()
     return result
 
 

@@ -382,8 +382,9 @@ def test_requested_progress_thread_runs_until_close(
     }
 
 
+@pytest.mark.parametrize("on_demand", [False, True])
 def test_relaxed_progress_thread_wakes_for_an_all_reduce(
-    all_ranks: Any, monkeypatch: pytest.MonkeyPatch
+    on_demand: bool, all_ranks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     period = "dsgd_bench.fabric.mpi.fabric.IDLE_PROGRESS_PERIOD_SECONDS"
     monkeypatch.setattr(period, 3600.0)
@@ -402,10 +403,13 @@ def test_relaxed_progress_thread_wakes_for_an_all_reduce(
                     return count
             return 5
 
-        fabric.start_progress()
+        fabric.start_progress_on_demand()
+        if not on_demand:
+            fabric.start_progress()
         fabric.relax_progress()
+        assert fabric.progress_running is not on_demand
         before = count_polls(0.05)
-        with fabric.averaging(np.zeros(1)):
+        with fabric.averaging(np.zeros(2**12 if on_demand else 1)):
             during = count_polls(20)
         after = count_polls(0.05)
         fabric.close()
