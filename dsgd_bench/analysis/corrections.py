@@ -5,14 +5,16 @@ last two give no ratio between such a run and one that was measured after the re
 """
 
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 
 from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.metrics.gpu_path import has_nccl
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, start_time
 from dsgd_bench.config import shipped
+from dsgd_bench.host.environment import selects_libfabric
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.trace import revision
 
@@ -30,6 +32,17 @@ NEW_SWEEP = (
 
 TWO_SIDED_TRAFFIC = ("all-reduce", "neighbors", "ring")
 """The traffic patterns that software links have always delayed correctly."""
+
+SAFE_LIBFABRIC_SETTINGS = {
+    "UCX_MEM_EVENTS": ("n", "no", "0", "off"),
+    "FI_PROVIDER": ("tcp", "tcp;ofi_rxm", "sockets"),
+    "FI_MR_CACHE_MAX_COUNT": ("0",),
+    "FI_MR_CACHE_MONITOR": ("userfaultfd", "disabled"),
+}
+"""Values with any of which libfabric's registrations cannot go stale."""
+
+OVERLAPPING_KINDS = ("allreduce-bucketed", "odsgd-colocated", "overlap-localsgd")
+"""The algorithms that use a non-blocking all-reduce whatever their settings."""
 
 
 @dataclass(frozen=True)
@@ -100,6 +113,37 @@ def _pauses_with_straggler(run: RunMetrics) -> bool:
     return has_pauses and has_straggler and is_asynchronous
 
 
+def _may_have_stale_registrations(run: RunMetrics) -> bool:
+    if not isinstance(recorded := run.provenance.get("environment"), Mapping):
+        return False
+    variables = {name: str(value).lower() for name, value in recorded.items()}
+    for name, safe_values in SAFE_LIBFABRIC_SETTINGS.items():
+        if variables.get(name) in safe_values:
+            return False
+    uses_libfabric = selects_libfabric(variables)
+    return _communicates_on_mpi(run) and run.trial.nodes > 1 and uses_libfabric
+
+
+def _may_lack_overlap(run: RunMetrics) -> bool:
+    """Return whether no thread drove ``MPI_Iallreduce``; an archive does not tell."""
+    settings = run.trial.factors
+    kind = settings.get("algorithm.kind")
+    overlaps = (
+        kind in OVERLAPPING_KINDS
+        or (kind == "allreduce-balanced" and bool(settings.get("algorithm.buckets")))
+        or (kind == "diloco" and bool(settings.get("algorithm.tau")))
+    )
+    has_other_path = (
+        settings.get("algorithm.communication_dtype") in ("bfloat16", "float16")
+        or settings.get("algorithm.codec", "none") != "none"
+        or run.provenance.get("transport") == "shared"
+        or has_nccl(run)
+        or run.provenance.get("gpu_collectives.library") == "nccl"
+    )
+    has_thread = bool(run.progress.get("thread"))
+    return _communicates_on_mpi(run) and overlaps and not (has_other_path or has_thread)
+
+
 @cache
 def _read_first_searches() -> frozenset[str]:
     """Return the fingerprints of the searches that the sweep of 0.8.0 reuses."""
@@ -151,6 +195,18 @@ CORRECTIONS = (
         _is_sweep_of_0_9,
         repaired_in=3,
         remedy=NEW_SWEEP,
+    ),
+    Correction(
+        "releases up to 0.9.0 ran MPICH over libfabric without UCX_MEM_EVENTS=n, which"
+        " corrupts the models if the network was InfiniBand or RoCE",
+        _may_have_stale_registrations,
+        repaired_in=3,
+    ),
+    Correction(
+        "releases up to 0.9.0 did not overlap the all-reduce with the gradient where"
+        " RMA needed no progress thread, which slowed all-reduce and OD-SGD",
+        _may_lack_overlap,
+        repaired_in=3,
     ),
 )
 

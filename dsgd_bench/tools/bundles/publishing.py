@@ -73,6 +73,7 @@ TUNING_PREFIXES = (
 """Environment variables that are published if they hold a number, size or switch."""
 
 TUNING_VARIABLES = frozenset({
+    "MPIR_CVAR_CH4_NETMOD", "UCX_MEM_EVENTS", "FI_MR_CACHE_MONITOR",
     "OMP_PLACES", "OMP_PROC_BIND", "OMP_WAIT_POLICY", "OMPI_MCA_btl", "OMPI_MCA_coll",
     "OMPI_MCA_mtl", "OMPI_MCA_osc", "OMPI_MCA_pml", "OMPI_MCA_btl_tcp_if_include",
     "OMPI_MCA_btl_vader_single_copy_mechanism", "OMPI_MCA_smsc", "I_MPI_FABRICS",

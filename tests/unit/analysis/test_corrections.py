@@ -22,6 +22,7 @@ def measured(kind, settings, seconds, provenance):
             run,
             fabric="mpi",
             provenance=provenance,
+            progress={"thread": True},
             trial=replace(run.trial, factors={**run.trial.factors, **settings}),
             target=replace(run.target, seconds=None),
             times=replace(run.times, per_epoch=seconds),
@@ -83,3 +84,44 @@ def test_a_damaged_revision_is_the_first(stored):
 def test_new_runs_have_every_repair():
     repairs = [entry.repaired_in or 0 for entry in corrections.CORRECTIONS]
     assert max(repairs) <= revision.CURRENT
+
+
+@pytest.mark.parametrize(
+    ("variables", "nodes", "is_wrong"),
+    [
+        ({"FI_PROVIDER": "^sockets"}, 2, True),
+        ({"FI_PROVIDER": "^sockets"}, 1, False),
+        ({"FI_PROVIDER": "tcp"}, 2, False),
+        ({"UCX_MEM_EVENTS": "no"}, 2, False),
+        ({"MPIR_CVAR_CH4_NETMOD": "ucx"}, 2, False),
+    ],
+)
+def test_registrations_may_have_been_stale(variables, nodes, is_wrong):
+    provenance = {"environment": {"MPIR_CVAR_CH4_NETMOD": "ofi"} | variables}
+    run = measured("adpsgd", {}, 1, provenance)[0]
+    run = replace(run, trial=replace(run.trial, nodes=nodes))
+    assert ("RoCE" in "".join(corrections.check_known_faults([run]))) == is_wrong
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "transport", "is_corrected"),
+    [
+        ("allreduce-bucketed", {}, "mpi", True),
+        ("odsgd-colocated", {}, "mpi", True),
+        ("allreduce-balanced", {"algorithm.buckets": 8}, "mpi", True),
+        ("allreduce-balanced", {}, "mpi", False),
+        ("allreduce-bucketed", {}, "shared", False),
+        ("allreduce", {}, "mpi", False),
+    ],
+)
+@pytest.mark.parametrize("progress", [{"thread": False}, {}], ids=["trace", "archive"])
+def test_restored_overlap_is_no_change_of_the_machine(
+    kind, settings, transport, is_corrected, progress
+):
+    earlier = measured(kind, settings, 1, {"emulation_rule": 2, "transport": transport})
+    before = tuple(replace(run, progress=progress) for run in earlier)
+    after = measured(kind, settings, 2, revision.describe("mpi"))
+    comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
+    assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_corrected
+    (history,) = trends.select_histories(RunSet("archive", before + after))
+    assert history.entries[-1].is_significant != is_corrected
