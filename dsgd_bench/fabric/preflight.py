@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric, VectorWindow, WordWindow
+from dsgd_bench.fabric.data_check import check_transfers
 
 BUSY_SECONDS = 0.06
 """Time for which the target computes while an operation is timed."""
@@ -94,7 +95,7 @@ class PreflightResult(Struct, frozen=True, omit_defaults=True, kw_only=True):
     Attributes
     ----------
     thread : bool
-        Whether the progress thread runs.
+        Whether the progress thread runs all the time, and not only during all-reduces.
     busy_s : float or None
         Seconds of the shortest busy phase; None, and omitted, if nothing was measured.
     pairs : dict of str to PairProgress
@@ -115,7 +116,7 @@ RmaOperations: TypeAlias = dict[str, Callable[[], object]]
 
 
 def preflight(fabric: Fabric, mode: str = "auto") -> PreflightResult:
-    """Test asynchronous RMA progress and start a progress thread if needed; collective.
+    """Test RMA's data and progress, and start a progress thread if needed; collective.
 
     Parameters
     ----------
@@ -134,6 +135,8 @@ def preflight(fabric: Fabric, mode: str = "auto") -> PreflightResult:
     ------
     ConfigError
         If `mode` is unknown.
+    FabricError
+        If RMA delivers wrong data.
     """
     if mode not in PROGRESS_MODES:
         raise ConfigError(
@@ -142,6 +145,7 @@ def preflight(fabric: Fabric, mode: str = "auto") -> PreflightResult:
     pairs = {} if fabric.kind == "virtual" else _select_pairs(fabric.nodes())
     if not pairs:
         return PreflightResult(thread=False, pairs={})
+    check_transfers(fabric)
     if mode == "thread":
         fabric.start_progress()
     results = {name: _measure_pair(fabric, *pair) for name, pair in pairs.items()}

@@ -8,6 +8,7 @@ import math
 from pathlib import Path
 
 from dsgd_bench.host.counters import read_counter, read_text
+from dsgd_bench.host.network_paths import KERNEL_BYTES, RDMA_BYTES, RDMA_PACKETS
 
 DEVICES = Path("/sys/class/net")
 ADAPTERS = Path("/sys/class/infiniband")
@@ -35,13 +36,10 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
         Bytes sent and received; NaN if the counters are unavailable.
     """
     ports = sorted(adapters.glob("*/ports/*/counters"))
-    candidates = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
-    physical = [path for path in candidates if (path / "device").exists()]
     interfaces = [
         path
-        for path in physical or candidates
-        if (path / "statistics").exists()  # bonding_masters and the like are files
-        and not (ports and read_text(path / "type") == INFINIBAND)
+        for path in _list_interfaces(devices)
+        if not (ports and read_text(path / "type") == INFINIBAND)
     ]
     if not interfaces and not ports:
         return math.nan, math.nan
@@ -50,3 +48,45 @@ def read(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> tuple[float, flo
     sent += LANES * sum(read_counter(port / "port_xmit_data") for port in ports)
     received += LANES * sum(read_counter(port / "port_rcv_data") for port in ports)
     return sent, received
+
+
+def read_paths(devices: Path = DEVICES, adapters: Path = ADAPTERS) -> dict[str, float]:
+    """Return the `network_paths.PATH_COUNTERS` since boot; NaN for missing ones.
+
+    IPoIB counts as the kernel's traffic. Only active RDMA ports count, and packets only
+    for those that have no byte counter, such as Soft-RoCE.
+    """
+    kernel, ipoib_bytes = [], 0.0
+    for path in _list_interfaces(devices):
+        kernel.append(read_counter(path / "statistics/tx_bytes"))
+        if read_text(path / "type") == INFINIBAND:
+            ipoib_bytes += kernel[-1]
+    nbytes, packets = [], []
+    for port in list_active_ports(adapters):
+        if (counter := port / "counters/port_xmit_data").exists():
+            nbytes.append(LANES * read_counter(counter))
+        elif (counter := port / "hw_counters/tx_bytes").exists():
+            nbytes.append(read_counter(counter))
+        else:
+            packets.append(read_counter(port / "hw_counters/sent_pkts"))
+    # Slingshot has no such counters, and would make any other port look neglected.
+    if adapters.with_name("cxi").exists():
+        nbytes, packets = [], []
+    return {
+        KERNEL_BYTES: sum(kernel) if kernel else math.nan,
+        RDMA_BYTES: sum(nbytes) - ipoib_bytes if nbytes else math.nan,
+        RDMA_PACKETS: sum(packets) if packets else math.nan,
+    }
+
+
+def list_active_ports(adapters: Path = ADAPTERS) -> list[Path]:
+    """Return the folders of this host's RDMA ports whose links are up."""
+    ports = sorted(adapters.glob("*/ports/*"))
+    return [port for port in ports if read_text(port / "state").endswith(": ACTIVE")]
+
+
+def _list_interfaces(devices: Path) -> list[Path]:
+    candidates = [path for path in sorted(devices.glob("*")) if path.name != LOOPBACK]
+    physical = [path for path in candidates if (path / "device").exists()]
+    # bonding_masters and the like are files
+    return [path for path in physical or candidates if (path / "statistics").exists()]

@@ -8,6 +8,7 @@ import re
 from typing import NamedTuple
 
 OUT_OF_MEMORY = "out of memory"
+WRONG_DATA = "MPI delivered wrong data"
 
 
 class MachineFault(NamedTuple):
@@ -22,6 +23,11 @@ class MachineFault(NamedTuple):
 
 
 FAULTS = (
+    MachineFault(
+        WRONG_DATA,
+        "export UCX_MEM_EVENTS=n, or use another MPI library",
+        is_selective=False,
+    ),
     MachineFault(
         r"of shared memory, but|space for /dev/shm|allocate shared memory|Bus error",
         "enlarge /dev/shm, or use fewer ranks per node",

@@ -5,9 +5,11 @@ Checks that need MPI ranks run in a small test job; the others run in this proce
 
 import json
 import os
+import resource
 import sys
 from dataclasses import dataclass
 from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 import msgspec
 import numpy as np
@@ -16,7 +18,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import compiled
 from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.batch import job_env
-from dsgd_bench.errors import ConfigError, GpuError, LaunchError
+from dsgd_bench.errors import ConfigError, FabricError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
 from dsgd_bench.host import (
     cgroups,
@@ -24,22 +26,34 @@ from dsgd_bench.host import (
     energy,
     environment,
     mpi_bugs,
+    network_counters,
+    network_paths,
     placement,
     provenance,
     shared_memory,
 )
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.io import printing
+from dsgd_bench.io.hostlist import locate_hosts
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import capacity
 from dsgd_bench.study.ranks import launch, rank_process
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 OK, NOTE, BAD = "ok", "note", "bad"
 RESULT_PREFIX = "DSGD_BENCH_DOCTOR "
 GIB, MIB = 2**30, 2**20
 LARGE_MESSAGE_BYTES = 2 * MIB
 """Size of a test all-reduce, large enough for the rendezvous and single-copy paths."""
+
+COUNTER_DELAY_SECONDS = 0.05
+"""Wait before a reading of the RDMA counters, which the kernel caches briefly."""
+
+MIN_LOCKED_BYTES = GIB
+"""Locked memory below which MPI's buffers and a few large models may not fit."""
 
 
 @dataclass(frozen=True)
@@ -75,6 +89,10 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
         Whether any rank may not call ``process_vm_readv``.
     host_kernels : list of str
         Kernel path of each rank.
+    network : NetworkUse or None
+        The network that carried a test all-reduce; None on one node.
+    low_lock_limits : dict of str to int
+        The hard limit on locked memory in bytes, for each host on which it is low.
     """
 
     mpi_library: str
@@ -88,6 +106,8 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
     known_bugs: list[str]
     cma_forbidden: bool = False
     host_kernels: list[str] = []
+    network: network_paths.NetworkUse | None = None
+    low_lock_limits: dict[str, int] = {}
 
 
 def diagnose(machine: Machine, ranks: int) -> list[Diagnostic]:
@@ -264,12 +284,15 @@ def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
         return [
             *diagnostics,
             Diagnostic("ranks", f"exit status {status}: {cause}", BAD),
+            # The ranks could not report their limit, which they usually inherit.
+            *_check_lock_limit(_find_low_lock_limit(), " on this host"),
         ]
     return [*diagnostics, *_check_mpi_results(results[0], ranks)]
 
 
 def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
     path = result.libmpi_path or "unknown"
+    limits = result.low_lock_limits
     return [
         Diagnostic("ranks", f"{ranks} started in one MPI job", OK),
         Diagnostic(
@@ -281,8 +304,48 @@ def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
         *_check_library(result),
         *_check_rank_kernels(result.host_kernels),
         *_check_placement(result.placement, result.cores),
+        *_check_lock_limit(min(limits.values(), default=None), locate_hosts(limits)),
+        *_check_network(result.network),
+        *_check_data(result),
         *_check_progress(result),
     ]
+
+
+def _find_low_lock_limit() -> int | None:
+    """Return the hard limit on locked memory, if it is low and this host has RDMA."""
+    _, hard = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+    is_low = hard != resource.RLIM_INFINITY and hard < MIN_LOCKED_BYTES
+    return hard if is_low and network_counters.list_active_ports() else None
+
+
+def _check_lock_limit(nbytes: int | None, place: str) -> list[Diagnostic]:
+    if nbytes is None:
+        return []
+    detail = (
+        f"the hard limit (ulimit -Hl) is {nbytes / MIB:g} MiB{place}, but RDMA locks "
+        "every window and message; have memlock set to unlimited, also for the batch "
+        "system's daemon or the container"
+    )
+    return [Diagnostic("locked memory", detail, NOTE)]
+
+
+def _check_network(network: network_paths.NetworkUse | None) -> list[Diagnostic]:
+    if network is None:
+        return []
+    detail = "not identified by the hosts' counters"
+    if network.name:
+        detail = f"{network.name} between the hosts"
+    if network.has_unused_rdma:
+        detail += "; a host has an active RDMA port that MPI did not use: "
+        detail += network_paths.UNUSED_RDMA_REMEDY
+    return [Diagnostic("network", detail, NOTE if network.has_unused_rdma else OK)]
+
+
+def _check_data(result: MpiDiagnostics) -> list[Diagnostic]:
+    """Report the preflight's test of the data, whose failure would end the job."""
+    if not result.progress.pairs:
+        return []
+    return [Diagnostic("RMA data", "reallocated windows return the right bytes", OK)]
 
 
 def _progress_remedy(result: MpiDiagnostics) -> str:
@@ -374,6 +437,21 @@ def _site_variables() -> dict[str, str]:
     return {name: os.environ[name] for name in names if name in os.environ}
 
 
+def _test_all_reduce(fabric: "MpiFabric") -> network_paths.NetworkUse | None:
+    """Run a large all-reduce, and return its network between nodes; collective."""
+    before = network_counters.read_paths()
+    fabric.sum(np.zeros(LARGE_MESSAGE_BYTES // 4, np.float32))
+    if fabric.node_ranks == fabric.size:
+        return None
+    fabric.barrier()
+    fabric.pause(COUNTER_DELAY_SECONDS)
+    after = network_counters.read_paths()
+    increase = {name: after[name] - before[name] for name in before}
+    hosts = dict(zip(fabric.nodes(), fabric.gather(increase), strict=True))
+    least_bytes = 2 * (len(hosts) - 1) * LARGE_MESSAGE_BYTES
+    return network_paths.identify_network(list(hosts.values()), least_bytes)
+
+
 def run_rank(ranks: int, mode: str) -> int:
     """Run one rank of the MPI test job; rank 0 prints the results as JSON."""
     try:
@@ -383,7 +461,13 @@ def run_rank(ranks: int, mode: str) -> int:
         return rank_process.EXIT_INVALID
     with rank_process.progress_watchdog(fabric):
         description, path = fabric.describe(), environment.libmpi_path()
-        fabric.sum(np.zeros(LARGE_MESSAGE_BYTES // 4, np.float32))
+        network = _test_all_reduce(fabric)
+        limits = zip(fabric.nodes(), fabric.gather(_find_low_lock_limit()), strict=True)
+        try:
+            progress = preflight.preflight(fabric, mode)
+        except FabricError as error:
+            printing.print_stderr(f"dsgd-bench: {error}")
+            fabric.abort(rank_process.EXIT_FAILED)
         result = MpiDiagnostics(
             mpi_library=description["mpi_library"],
             mpi_version=description["mpi_version"],
@@ -392,10 +476,12 @@ def run_rank(ranks: int, mode: str) -> int:
             cores=description["cores"],
             placement=placement.from_provenance(description["placement"]),
             environment=provenance.recorded_variables() | _site_variables(),
-            progress=preflight.preflight(fabric, mode),
+            progress=progress,
             known_bugs=mpi_bugs.bugs_of_running_job(description, path),
             cma_forbidden=any(fabric.gather(cma.is_forbidden())),
             host_kernels=description["host_kernels"],
+            network=network,
+            low_lock_limits={host: n for host, n in limits if n is not None},
         )
         if fabric.rank == 0:
             printing.print_lines(

@@ -24,9 +24,10 @@ from msgspec import structs
 
 from dsgd_bench.config import inputs
 from dsgd_bench.config.standard.benchmark_forms import is_pilot
-from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.errors import ConfigError, LaunchError, TraceError
 from dsgd_bench.host import shared_memory
 from dsgd_bench.io import input_files, printing
+from dsgd_bench.io.machine_faults import WRONG_DATA
 from dsgd_bench.io.trial_folder import NOT_RUN, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -124,7 +125,7 @@ def run_study(
     ConfigError
         If the enclosing batch job has ended.
     LaunchError
-        If the launcher cannot be found.
+        If the launcher cannot be found, or MPI delivers wrong data.
     TraceError
         If the results folder cannot be written.
     """
@@ -332,6 +333,9 @@ def _process_trial(
     with lock_and_start(job, folder, outcome, training, execute) as result:
         is_locked = result is Decision.LOCKED
         if isinstance(result, TrialResult):
+            # Only a trial with other environment variables could fare better.
+            if WRONG_DATA in result.reason and not trial.env:
+                raise LaunchError(result.reason)
             outcome.record(trial, result, display)
         elif not (is_locked and outcome.has_helpers):  # a helper will finish it in time
             record_not_run(result, folder, outcome, trial, display)

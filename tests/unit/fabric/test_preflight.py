@@ -25,6 +25,7 @@ def fabric(monkeypatch):
         return PairProgress(origin, target, {"put": OperationProgress(0, "passive")})
 
     monkeypatch.setattr(preflight, "_measure_pair", measure_pair)
+    monkeypatch.setattr(preflight, "check_transfers", Mock())
     return fabric
 
 
@@ -38,6 +39,7 @@ def fabric(monkeypatch):
 )
 def test_mode_controls_the_progress_thread(fabric, mode, thread, verdict):
     result = preflight.preflight(fabric, mode)
+    preflight.check_transfers.assert_called_once_with(fabric)
     assert result.thread is thread
     assert result.pairs["same_node"].operations["put"].verdict == "passive"
     assert result.pairs["other_node"].operations["put"].verdict == verdict

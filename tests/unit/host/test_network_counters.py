@@ -29,6 +29,16 @@ def system(tmp_path):
             (folder / "port_xmit_data").write_text(f"{words_out}\n")
             (folder / "port_rcv_data").write_text(f"{words_in}\n")
 
+        def counter(self, name, value, state="4: ACTIVE"):
+            port = self.adapters / "nic/ports/1"
+            (port / name).parent.mkdir(parents=True)
+            (port / name).write_text(f"{value}\n")
+            (port / "state").write_text(f"{state}\n")
+
+        def read_paths(self):
+            counters = network_counters.read_paths(self.devices, self.adapters)
+            return {name: x for name, x in counters.items() if not math.isnan(x)}
+
         def read(self):
             return network_counters.read(self.devices, self.adapters)
 
@@ -55,6 +65,30 @@ def test_counts_infiniband_ports_in_words_and_skips_ipoib(system):
     assert system.read() == (101, 102)
     system.port(1000, 2000)
     assert system.read() == (4001, 8002)
+
+
+@pytest.mark.parametrize(
+    ("name", "state", "expected"),
+    [
+        ("counters/port_xmit_data", "4: ACTIVE", {"rdma_bytes_out": 400}),
+        ("hw_counters/tx_bytes", "4: ACTIVE", {"rdma_bytes_out": 100}),
+        ("hw_counters/sent_pkts", "4: ACTIVE", {"rdma_packets_out": 100}),
+        ("hw_counters/unknown", "4: ACTIVE", {}),
+        ("counters/port_xmit_data", "1: DOWN", {}),
+    ],
+)
+def test_separates_rdma_from_the_kernel(system, name, state, expected):
+    system.device("eth0", 7, 0)
+    system.counter(name, 100, state)
+    assert system.read_paths() == {"kernel_bytes_out": 7} | expected
+    system.adapters.with_name("cxi").mkdir()
+    assert system.read_paths() == {"kernel_bytes_out": 7}
+
+
+def test_ipoib_is_the_traffic_of_the_kernel(system):
+    system.device("ib0", 390, 0, kind=32)
+    system.counter("counters/port_xmit_data", 100)
+    assert system.read_paths() == {"kernel_bytes_out": 390, "rdma_bytes_out": 10}
 
 
 def test_unavailable_counters_give_nan(system):

@@ -6,6 +6,7 @@ import pytest
 
 from dsgd_bench.arrays import compiled
 from dsgd_bench.fabric import preflight
+from dsgd_bench.host.network_paths import NetworkUse
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import doctor
 from dsgd_bench.study.ranks import rank_process
@@ -18,6 +19,7 @@ def test_reports_the_error_of_a_failed_test_job(monkeypatch):
         return 2
 
     monkeypatch.setattr(rank_process, "launch_subcommand", fail)
+    monkeypatch.setattr(doctor.network_counters, "list_active_ports", list)
     launcher, ranks = doctor._check_mpi_job(Machine(launcher=("srun", "{ranks}")), 2)
     assert launcher.verdict == doctor.OK
     assert ranks.verdict == doctor.BAD
@@ -69,3 +71,25 @@ def test_reports_ranks_with_other_kernel_paths():
     (diagnostic,) = doctor._check_rank_kernels(["avx2", "numpy", "avx2"])
     assert diagnostic.verdict == doctor.NOTE
     assert diagnostic.detail.startswith("avx2 on rank 0 and 1 more; numpy on rank 1;")
+
+
+@pytest.mark.parametrize(
+    ("hard", "ports", "is_named"),
+    [(2**23, ["1"], True), (2**23, [], False), (-1, ["1"], False)],
+)
+def test_names_a_low_lock_limit_even_if_no_rank_starts(
+    hard, ports, is_named, monkeypatch
+):
+    monkeypatch.setattr(doctor.resource, "getrlimit", lambda _: (0, hard))
+    monkeypatch.setattr(doctor.network_counters, "list_active_ports", lambda: ports)
+    monkeypatch.setattr(rank_process, "launch_subcommand", lambda *_: 15)
+    last = doctor._check_mpi_job(Machine(launcher=("srun", "{ranks}")), 2)[-1]
+    assert ("(ulimit -Hl) is 8 MiB on this host" in last.detail) is is_named
+
+
+@pytest.mark.parametrize(("unused", "verdict"), [(True, "note"), (False, "ok")])
+def test_names_the_network_and_an_unused_port(unused, verdict):
+    (diagnostic,) = doctor._check_network(NetworkUse("TCP", unused))
+    assert diagnostic.detail.startswith("TCP between the hosts")
+    assert ("MPI did not use" in diagnostic.detail) is unused
+    assert diagnostic.verdict == verdict

@@ -11,7 +11,8 @@ import msgspec
 import pytest
 
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import LaunchError, TraceError
+from dsgd_bench.io.machine_faults import WRONG_DATA
 from dsgd_bench.io.trial_folder import ERROR, READY, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -49,6 +50,14 @@ def test_does_not_retry_a_trial_that_just_failed_in_another_process(
     (make_trial_folder(tmp_path) / ERROR).write_text("it broke\n")
     monkeypatch.setattr(results_folder, "current_time", lambda _: 0.0)
     assert run(tmp_path).failed == [(TRIAL, "it broke")]
+
+
+def test_wrong_data_stops_the_study(tmp_path: Path) -> None:
+    def execute(_job: Job, _folder: TrialFolder) -> outcomes.TrialResult:
+        return outcomes.failed(f"on node1, {WRONG_DATA} in 2 of 8 test reads")
+
+    with pytest.raises(LaunchError, match=WRONG_DATA):
+        runner.run_study(STUDY, Machine(), tmp_path, QuietDisplay(), execute)
 
 
 def test_a_finished_trial_is_skipped(tmp_path: Path) -> None:
