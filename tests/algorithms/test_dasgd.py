@@ -245,7 +245,8 @@ def test_only_straggler_gradients_are_very_stale() -> None:
     np.testing.assert_allclose(result, 10 * 3, rtol=0, atol=3)
     # two fast peers' simultaneous and previous gradients, and the straggler's
     assert np.nanmax(others) <= 2 * 2 + 1
-    assert np.nanmean([slow, *others]) == pytest.approx(3, rel=0.05)
+    # n - 1, and on average one of the two simultaneous gradients
+    assert np.nanmean([slow, *others]) == pytest.approx(3 + 1, rel=0.05)
 
 
 # --- no blocking
