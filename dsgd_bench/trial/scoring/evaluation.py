@@ -52,6 +52,9 @@ of the fabric, which a node's ranks average in shared memory with fewer waits.""
 ProgressCallback = Callable[[int, int], None]
 """Callback that receives the points evaluated so far and the total known so far."""
 
+_History = list[tuple[float, int]]
+"""The time and steps of a rank's snapshots, and then of its final model."""
+
 
 class TimedModel(Struct, frozen=True):
     """A rank's model, the steps it contains, and its time in seconds.
@@ -175,8 +178,9 @@ def evaluate(
         taken = snapshots.taken
         models[:0] = (TimedModel(snapshots.model(s), s.steps, s.time) for s in taken)
     history = [(model.time, model.steps) for model in models]
+    own_times = {grid.time_after(model.time) for model in models[:-1]}
     candidates = fabric.agree(
-        history, lambda histories: _candidates(histories, settings)
+        (history, own_times), lambda reports: _candidates(reports, settings)
     )
     points = [
         EvaluationPoint(number, candidate.time)
@@ -191,6 +195,7 @@ def evaluate(
             evaluator,
             cheap=not settings.limits.sample,
             all_reduce_seconds=settings.all_reduce_seconds,
+            smooth=settings.limits.is_smooth,
         )
         ends, start = set(curve), 0
         for point in points:
@@ -228,16 +233,15 @@ def copy_to_local(table: Evaluations, where: Any, result: Evaluation) -> None:
 
 
 def _candidates(
-    histories: list[list[tuple[float, int]]], settings: EvaluationSettings
+    reports: list[tuple[_History, set[float]]], settings: EvaluationSettings
 ) -> list[_Candidate]:
     """Return the grid times with a new snapshot, and the end of the run.
 
-    `histories` has (time, steps) of each rank's snapshots, and then of its final model.
+    `reports` has each rank's history, and the grid times that follow its snapshots.
     """
+    histories, own_times = zip(*reports, strict=True)
     end = max(history[-1][0] for history in histories)
-    grid_times = {
-        grid.time_after(time) for history in histories for time, _ in history[:-1]
-    }
+    grid_times = set[float]().union(*own_times)
     times = sorted(time for time in grid_times if time < end or not time)
     workers = [history[:-1] for history in histories]
     workers = workers[: len(workers) - settings.servers]

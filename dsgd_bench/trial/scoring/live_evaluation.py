@@ -139,6 +139,7 @@ class LiveEvaluation:
             self,
             cheap=not self._limits.sample,
             all_reduce_seconds=settings.all_reduce_seconds,
+            smooth=self._limits.is_smooth,
         )
 
     def record(

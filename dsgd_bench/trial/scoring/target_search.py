@@ -11,6 +11,8 @@ After a crossing, the search follows the curve until the crossing has held
 (`trace.sustained`): at every point if evaluation is cheap, and otherwise at the ends of
 the blocks. If the crossing does not hold, the search goes on.
 
+The curve of a running average is smooth, so it is never scanned.
+
 The search never looks back by more than one block, so the simulator can run it while a
 trial is in progress.
 """
@@ -94,7 +96,7 @@ class _CurveSearch:
         """Look for the crossing in a block; `scan` allows evaluating all its points."""
         margin = self.margin(block[-1])
         self._history = [*self._history, margin][-HISTORY_BLOCKS:]
-        if scan and self._is_close():
+        if scan and self.is_close():
             self._scan(block)
         elif margin <= 0.0:
             first = bisect.bisect(block[:-1], False, key=lambda p: self.margin(p) <= 0)
@@ -115,7 +117,8 @@ class _CurveSearch:
         if self.crossing is not None:
             self.confirmed = block[-1].time >= HOLD_FACTOR * self.crossing.time
 
-    def _is_close(self) -> bool:
+    def is_close(self) -> bool:
+        """Return whether the curve may meet the target within a block."""
         finite = [margin for margin in self._history if math.isfinite(margin)]
         largest_change = max((abs(b - a) for a, b in pairwise(finite)), default=0.0)
         return min(self._history[-2:]) <= CLOSENESS_FACTOR * largest_change
@@ -141,14 +144,22 @@ class TargetSearch:
     all_reduce_seconds : float
         Time needed to compute the average model. The median worker is searched only
         until this long after the average model has met the target.
+    smooth : bool
+        Whether a scan is unnecessary, although it would be cheap.
     """
 
     def __init__(
-        self, evaluator: Evaluator, *, cheap: bool, all_reduce_seconds: float
+        self,
+        evaluator: Evaluator,
+        *,
+        cheap: bool,
+        all_reduce_seconds: float,
+        smooth: bool = False,
     ) -> None:
         self._average = _CurveSearch(evaluator.average_margins, evaluator.batch)
         self._workers = _CurveSearch(evaluator.worker_margins, 1)
         self._cheap, self._all_reduce_seconds = cheap, all_reduce_seconds
+        self._smooth, self._scans = smooth, cheap and not smooth
         self._block_start = self._workers_seen = -math.inf
         self._workers_lead = False
         self._raced: EvaluationPoint | None = None
@@ -169,13 +180,13 @@ class TargetSearch:
         """Search the next block, which starts at the last point of the previous one."""
         self._block_start = block[-1].time
         if self._average.crossing is None:
-            self._average.search(block, scan=self._cheap)
+            self._average.search(block, scan=self._scans)
         crossing = self._average.crossing
         self._search_workers(block)
-        self._average.follow(block, scan=self._cheap)
+        self._average.follow(block, scan=self._scans)
         if self._average.crossing not in (None, crossing):
             self._search_workers(block)
-        self._workers.follow(block, scan=self._cheap)
+        self._workers.follow(block, scan=self._scans)
 
     def _search_workers(self, block: Sequence[EvaluationPoint]) -> None:
         if self._workers.crossing is not None:
@@ -188,10 +199,11 @@ class TargetSearch:
     def _watch_workers(self, block: Sequence[EvaluationPoint]) -> None:
         """Follow the median worker, which is rarely better than the average model."""
         end = block[-1]
-        if self._workers_lead or end.time >= WORKERS_RATIO * self._workers_seen:
+        is_due = end.time >= WORKERS_RATIO * self._workers_seen
+        if is_due or self._workers_lead or (self._smooth and self._average.is_close()):
             self._workers_seen = end.time
             self._workers_lead = self._workers.margin(end) < self._average.margin(end)
-            self._workers.search(block, scan=self._cheap and self._workers_lead)
+            self._workers.search(block, scan=self._scans and self._workers_lead)
 
     def _race_workers(
         self, block: Sequence[EvaluationPoint], crossing: EvaluationPoint
@@ -199,11 +211,11 @@ class TargetSearch:
         """Search the median worker until the final all-reduce would have ended."""
         if crossing in block:
             before = block[: block.index(crossing) + 1]
-            self._workers.search(before, scan=self._cheap and self._workers_lead)
+            self._workers.search(before, scan=self._scans and self._workers_lead)
             block = block[len(before) - 1 :]
         deadline = crossing.time + self._all_reduce_seconds
         last = bisect.bisect_left(block, deadline, key=lambda point: point.time)
         if self._workers.crossing is None:
-            self._workers.search(block[: last + 1], scan=self._cheap)
+            self._workers.search(block[: last + 1], scan=self._scans)
         if last < len(block):
             self._raced = crossing
