@@ -1,5 +1,6 @@
 """The CPU time of simulated searches, and the conditions that can share one."""
 
+import math
 from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +20,10 @@ TRANSFER_SECONDS = 8e-5
 """Further CPU time of a step for each bucket, or each peer that it sends to."""
 
 GRADIENT_SECONDS, TORCH_GRADIENT_SECONDS = 5e-5, 6e-4
-"""CPU time of a small model's gradient, for results whose problem is not loaded."""
+"""CPU time of a small model's gradient, for results that did not measure it."""
+
+MAX_PADDED_RATIO = 1.2
+"""A gradient that takes more than this multiple of its emulated time was not padded."""
 
 RUNS_PER_CANDIDATE_SEED = 1.2
 """Mean number of runs per candidate and seed, since weak candidates stop early."""
@@ -66,6 +70,21 @@ def count_budgets(candidates: int, seeds: int, checked_seeds: int) -> float:
     return USED_BUDGET * runs
 
 
+def _read_gradient_seconds(run: "RunMetrics") -> float:
+    """Return the time of one micro-batch's gradient, as measured if possible."""
+    recorded = run.provenance.get("gradient_cpu_seconds")
+    if isinstance(recorded, float) and 0 < recorded < math.inf:
+        return recorded
+    settings = run.trial.factors
+    micro_batches = run.times.gradients * run.trial.accumulation
+    if run.fabric == "mpi" and micro_batches and not settings.get("compute.parameters"):
+        seconds = run.times.seconds.get("compute", 0.0) / micro_batches
+        if seconds > MAX_PADDED_RATIO * settings.get("compute.seconds", 0.0):
+            return seconds
+    is_torch = settings.get("problem.kind") == "torch"
+    return TORCH_GRADIENT_SECONDS if is_torch else GRADIENT_SECONDS
+
+
 def estimate_tuning_seconds(runs: Iterable["RunMetrics"]) -> float:
     """Return the rough CPU seconds of the searches that ``--tune`` makes for runs."""
     options, total = TuneSpec(), 0.0
@@ -79,8 +98,7 @@ def estimate_tuning_seconds(runs: Iterable["RunMetrics"]) -> float:
             "network.wire_bytes"
         )
         model_bytes = 0 if is_emulated else run.traffic.model_bytes
-        is_torch = settings.get("problem.kind") == "torch"
-        gradient = TORCH_GRADIENT_SECONDS if is_torch else GRADIENT_SECONDS
+        gradient = _read_gradient_seconds(run)
         gradient += SECONDS_PER_BYTE * model_bytes
         step = estimate_step_overhead(settings, run.trial.facts, model_bytes)
         step += run.trial.accumulation * gradient

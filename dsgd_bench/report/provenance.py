@@ -28,6 +28,7 @@ VOLATILE_KEYS = (
     "workload_caveats",  # has its own warning
     "snapshot_budget",  # has its own warning
     "bare_traffic",  # measured before each run
+    "gradient_cpu_seconds",  # measured for each run
     "link_rates",  # likewise
     "ring_probe",  # measured once per job
     "all_reduce_seconds",  # likewise

@@ -14,6 +14,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.host import provenance
+from dsgd_bench.problems import Problem
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
 from dsgd_bench.study import memory, plan
@@ -38,40 +39,46 @@ STOPPED_BUDGET = 0.6
 """Mean fraction of the budget after which a trial stops at its target."""
 
 
-def estimate_trials(trials: Sequence[Trial]) -> list[float | None]:
+def estimate_trials(
+    trials: Sequence[Trial], machine: Machine | None = None
+) -> list[float | None]:
     """Return the seconds of each trial and its trace, building each problem once."""
     order = sorted(range(len(trials)), key=lambda index: repr(trials[index].problem))
-    estimates = {index: _estimate_with_trace(trials[index]) for index in order}
+    estimates = {index: _estimate_with_trace(trials[index], machine) for index in order}
     return [estimates[index] for index in range(len(trials))]
 
 
-def _estimate_with_trace(trial: Trial) -> float | None:
-    seconds = estimate_trial(trial)
+def _estimate_with_trace(trial: Trial, machine: Machine | None) -> float | None:
+    seconds = estimate_trial(trial, machine)
     if seconds is None or trial.network is None:
         return seconds
     return seconds + TRACE_SECONDS
 
 
-def estimate_trial(trial: Trial, *, is_search: bool = False) -> float | None:
+def estimate_trial(
+    trial: Trial, machine: Machine | None = None, *, is_search: bool = False
+) -> float | None:
     """Return the seconds that a trial takes; None if only a run tells.
 
     A run of a search is charged its whole budget, but evaluates few models.
     """
     first = structs.replace(trial, seed=trial.seed - trial.repeat, repeat=0)
     try:
-        return _estimate(first, is_search=is_search)
+        return _estimate(first, machine or Machine(), is_search=is_search)
     except Exception:  # noqa: BLE001 (the trial reports a fault of the user's code)
         return None
 
 
-def _estimate(trial: Trial, *, is_search: bool) -> float | None:
+def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | None:
     if trial.compute.device != "cpu" or trial.reads_images:
-        return None if trial.network else plan.estimate_cost(trial).seconds
+        if trial.network:
+            return None
+        return plan.estimate_cost(trial, machine=machine).seconds
     gradient, evaluation, model_bytes = _time_problem(_isolate_problem(trial).to_json())
     if trial.compute.mode == "measured":
         compute = structs.replace(trial.compute, mode="emulated", seconds=gradient)
         trial = structs.replace(trial, compute=compute)
-    cost = plan.estimate_cost(trial)
+    cost = plan.estimate_cost(trial, machine=machine)
     steps = trial.ranks * (cost.max_steps or 0.0)
     if trial.measure.stop_at_target and not is_search:
         steps *= STOPPED_BUDGET
@@ -84,7 +91,7 @@ def _estimate(trial: Trial, *, is_search: bool) -> float | None:
     if cost.seconds is None:
         return None
     cores = float(trial.mpi_ranks)
-    if trial.planned_nodes <= 1 and memory.runs_on_this_host(Machine()):
+    if trial.planned_nodes <= 1 and memory.runs_on_this_host(machine):
         cores = min(cores, provenance.usable_cores())
     training = max(cost.seconds - plan.TRIAL_OVERHEAD_SECONDS, computing / cores)
     training = min(training, trial.budget.seconds or math.inf)
@@ -122,15 +129,21 @@ def _time_problem(encoded_trial: str) -> tuple[float, float, int]:
     trial = Trial.from_json(encoded_trial)
     problem, sample = plan.build_problem(trial), trial.measure.sample
     x = problem.initial()
-    out, indices = np.zeros_like(x), np.arange(trial.rank_batch) % problem.samples
     with threadpool_limits(1):
-        gradient = _time_call(lambda: problem.gradient(x, indices, out))
+        gradient = time_gradient(problem, trial.rank_batch)
         if gradient < SLOW_GRADIENT_SECONDS:
             evaluation = _time_call(lambda: problem.evaluate([x], sample))
         else:
             samples = min(problem.samples, sample or math.inf)
-            evaluation = gradient * samples / len(indices) / PASSES_PER_GRADIENT
+            evaluation = gradient * samples / trial.rank_batch / PASSES_PER_GRADIENT
     return gradient, evaluation, x.nbytes
+
+
+def time_gradient(problem: Problem, batch: int) -> float:
+    """Return the CPU seconds of one gradient of a problem that no run is using."""
+    x = problem.initial()
+    out, indices = np.zeros_like(x), np.arange(batch) % problem.samples
+    return _time_call(lambda: problem.gradient(x, indices, out))
 
 
 def _time_call(function: Callable[[], object]) -> float:
