@@ -89,6 +89,7 @@ def run(
     """
     from dsgd_bench.study import allocation, plan, runner
     from dsgd_bench.study.progress import show_study_progress
+    from dsgd_bench.study.requested_gpus import use_job_gpus
     from dsgd_bench.study.reuse import adoption
 
     environment.check_integer_variables()
@@ -102,6 +103,7 @@ def run(
     job = allocation.find_allocation(machine_spec)
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
     resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
+    resolved = use_job_gpus(resolved, machine_spec)
     resolved = one_host.with_throttle(resolved, machine_spec)
     resolved = benchmark_targets.for_machine(resolved, machine_spec)
     resolved = env_sweep.expand(resolved, machine_spec)

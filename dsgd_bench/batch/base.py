@@ -59,6 +59,9 @@ class BatchSystem(Protocol):
         so `submit` rejects the others one by one.
         """
 
+    def check_preview(self, jobs: Sequence[JobRequest]) -> None:
+        """Raise a `ConfigError` for a mistake that only a submission would report."""
+
     def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
         """Return the most bytes that the ranks on one node may get; None if unknown."""
 
@@ -115,6 +118,9 @@ class BatchSystem(Protocol):
 
     def explain_state(self, record: JobRecord, state: str) -> str:
         """Return why a job is pending or has failed; empty if no reason is known."""
+
+    def format_cancel_command(self, jobs: Sequence[str], cluster: str) -> str:
+        """Return the shell command that cancels the jobs with these ids."""
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         """Return instructions for finding a possibly queued job, or resubmitting it."""

@@ -87,7 +87,7 @@ def read_named_study(
     from dsgd_bench.config import networks, open_settings
     from dsgd_bench.config.rivals import one_host
     from dsgd_bench.config.standard import benchmark_targets
-    from dsgd_bench.study import allocation, loader, message_fit
+    from dsgd_bench.study import allocation, loader, message_fit, requested_gpus
 
     size_option.select_sweep_size(arguments)
     benchmark_options.check_benchmark_options(arguments)
@@ -116,6 +116,7 @@ def read_named_study(
 
         study = command_pilot.calibrate(study, arguments, machine)
     if arguments.nodes_of != "network":
+        study = requested_gpus.use_job_gpus(study, machine)
         study = one_host.with_throttle(study, machine)
     return benchmark_targets.for_machine(study, machine)
 

@@ -10,6 +10,7 @@ from dsgd_bench.config.standard.benchmark_forms import (
     identify_job,
     is_pilot,
 )
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.standard import rounds
 
@@ -35,11 +36,13 @@ class Countdown:
         Names of a benchmark's models, which a reused trial may not carry itself.
     processes : int
         Number of trials that can run at a time.
+    machine : Machine
+        The machine that runs them, whose links enter their estimates.
     """
 
     def __init__(self) -> None:
         self.done, self.is_timed, self.has_rechecks = 0, False, False
-        self.processes = 1
+        self.processes, self.machine = 1, Machine()
         self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
         self._training_seconds: dict[str, float] = {}
@@ -64,11 +67,20 @@ class Countdown:
         """Planned time of the remaining trials, corrected by the pace so far."""
         planned = [seconds for _, seconds in self._left.values()]
         shared = max([sum(planned) / self.processes, *planned])
-        elapsed = time.monotonic() - self._began
-        pace = 1.0
-        if self._done_seconds and self.done >= self.processes:
-            pace = elapsed * self.processes / self._done_seconds
-        return pace * (shared + self._confirmation_seconds)
+        return self._pace * (shared + self._confirmation_seconds)
+
+    @property
+    def _pace(self) -> float:
+        """Ratio of the actual to the planned time of the finished trials."""
+        if not self._done_seconds or self.done < self.processes:
+            return 1.0
+        return (time.monotonic() - self._began) * self.processes / self._done_seconds
+
+    def predict_seconds(self, trial: Trial) -> float:
+        """Return the expected duration of a trial that starts now; 0 if unknown."""
+        if not self.is_timed or trial not in self:
+            return 0.0
+        return self._pace * self._left[_identify_turn(trial)][1]
 
     def expect(self, trials: Iterable[Trial], settled: Sequence[Trial] = ()) -> None:
         """Add `trials`, except those whose rival is among the `settled` ones."""
@@ -96,7 +108,7 @@ class Countdown:
         trials = [trial for trial in self.left if trial.trains]
         if not trials:
             return
-        estimates = durations.estimate_trials(trials)
+        estimates = durations.estimate_trials(trials, self.machine)
         self.is_timed = None not in estimates
         for trial, estimate in zip(trials, estimates, strict=True):
             seconds = estimate if estimate and self.is_timed else 1.0

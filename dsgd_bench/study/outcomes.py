@@ -128,6 +128,9 @@ class StudyOutcome:
     began: float = 0.0
     countdown: Countdown = field(default_factory=Countdown)
 
+    def __post_init__(self) -> None:
+        self.countdown.machine = self.machine
+
     def is_settled(self, trial: Trial) -> bool:
         """Return whether a trial is finished, or has an omission that still holds."""
         return self.places.of(trial).is_settled and trial not in self._stale_omissions

@@ -5,7 +5,7 @@ import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING
@@ -47,7 +47,7 @@ REFRESH_SECONDS = 0.25
 """Seconds between updates of a simulation's progress bar."""
 
 LOG_INTERVAL_SECONDS = 60.0
-"""Seconds between log lines about a running simulation."""
+"""Seconds between log lines about a running trial."""
 
 MIN_PRINTED_SECONDS = 0.05
 """Shortest duration that is printed, in seconds. A trial only appears to be faster than
@@ -71,11 +71,11 @@ def format_label(item: Trial | MeasurementStage) -> str:
 
 
 class LogProgress:
-    """Progress for logs and pipes: a line per trial, and per minute of simulation."""
+    """Progress for logs and pipes: a line per trial, and per minute within it."""
 
     def __init__(self) -> None:
         self._started = time.monotonic()
-        self._heading = "[-]"
+        self._heading, self._evaluation = "[-]", ""
         self._simulated: SimulationProgress | None = None
         self._finished = threading.Event()
         self._countdown: Countdown | None = None
@@ -87,27 +87,51 @@ class LogProgress:
             self._countdown = countdown
             printing.print_stderr(line)
 
-    def starting(self, _: Trial | MeasurementStage, number: int, total: int) -> None:
-        """Record the start time; the line is printed when the trial ends."""
+    def starting(
+        self, trial: Trial | MeasurementStage, number: int, total: int
+    ) -> None:
+        """Record the start time, and log the progress of an MPI trial periodically."""
+        self._finished.set()
         self._started = time.monotonic()
         self._heading = f"[{number}/{total}]"
-        self._simulated = None
+        self._simulated, self._evaluation = None, ""
+        if self._countdown and isinstance(trial, Trial) and trial.network is None:
+            expected = self._countdown.predict_seconds(trial)
+            self._watch(trial, lambda: self._describe_run(expected))
 
     def running(self, progress: "SimulationProgress") -> None:
         """Log a simulation's progress periodically, and its speed when it ends."""
         self._simulated = progress
+        self._watch(
+            progress.trial,
+            lambda: f"{progress.fraction_done:.0%} done, {format_speed(progress)}",
+        )
+
+    def evaluating(self, done: int, total: int) -> None:
+        """Keep the progress of the evaluation for the next periodic line."""
+        self._evaluation = format_evaluation(done, total)
+
+    def close(self) -> None:
+        """Stop the periodic lines of a trial that was interrupted."""
+        self._finished.set()
+
+    def _describe_run(self, expected_seconds: float) -> str:
+        text = f"running for {time.monotonic() - self._started:.0f} s"
+        if self._evaluation:
+            return f"{text}, {self._evaluation}"
+        if expected_seconds:
+            return f"{text} of an estimated {expected_seconds:.0f} s"
+        return text
+
+    def _watch(self, trial: Trial, describe: Callable[[], str]) -> None:
         self._finished = finished = threading.Event()
-        name = f"{self._heading} {format_label(progress.trial)}"
+        name = f"{self._heading} {format_label(trial)}"
 
         def watch() -> None:
             while not finished.wait(LOG_INTERVAL_SECONDS):
-                message = f"{progress.fraction_done:.0%} done, {format_speed(progress)}"
-                printing.print_stderr(f"{name}: {message}")
+                printing.print_stderr(f"{name}: {describe()}")
 
         threading.Thread(target=watch, daemon=True).start()
-
-    def evaluating(self, *_: object) -> None:
-        """Show nothing: there is one line per trial."""
 
     def ended(self, trial: Trial | MeasurementStage, outcome: str) -> None:
         """Print the trial's outcome and duration, unless it was skipped."""
@@ -213,7 +237,8 @@ def _open_display(
         return
     terminal = PlainConsole(stderr=True)
     if not terminal.is_terminal:
-        yield LogProgress()
+        with closing(LogProgress()) as lines:
+            yield lines
         return
     columns = (
         BarColumn(BAR_WIDTH),

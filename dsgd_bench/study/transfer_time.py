@@ -1,9 +1,12 @@
 """The time that transfers add to a step, for the estimate of a trial's duration."""
 
+import math
 import os
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.batch import job_env
 from dsgd_bench.fabric.base import BITS_PER_BYTE
+from dsgd_bench.host import environment
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.machine import Machine
@@ -22,10 +25,10 @@ HOST_PASSES = 4
 
 def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
     """Return the seconds per step of transfers and ballast that no gradient hides."""
-    one_host = memory.runs_on_this_host(machine) and not machine.batch
+    one_host = memory.runs_on_this_host(machine) and not machine.slurm
     seconds = 0.0
-    if trial.ranks > 1 and (rate := _find_link_rate(trial, machine, one_host=one_host)):
-        seconds += _exposed_transfer_seconds(trial, model_bytes, rate)
+    for links in _list_links(trial, machine, one_host=one_host):
+        seconds = max(seconds, _exposed_transfer_seconds(trial, model_bytes, links))
     is_scaled = ballast.scales_bytes(trial, one_host=one_host)
     if trial.compute.parameters and trial.compute.device == "cpu" and not is_scaled:
         ranks_per_core = trial.mpi_ranks / (os.cpu_count() or 1) if one_host else 1
@@ -34,27 +37,60 @@ def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> 
     return seconds
 
 
-def _find_link_rate(trial: Trial, machine: Machine, *, one_host: bool) -> float:
-    """Return the bit/s of the slowest link, assumed if unknown; 0 without links."""
+def count_nodes(trial: Trial, machine: Machine) -> int:
+    """Return the nodes of a trial; one for each rank if their size is unknown."""
+    if trial.planned_nodes:
+        return trial.planned_nodes
+    if machine.node_sizes:
+        return math.ceil(trial.mpi_ranks / machine.node_sizes[0])
+    in_job = environment.read_integer(job_env.job_variables().nodes)
+    return min(trial.mpi_ranks, in_job or trial.mpi_ranks)
+
+
+def _list_links(trial: Trial, machine: Machine, *, one_host: bool) -> list[HostLinks]:
+    """Return the nodes' links, which their ranks share, and any software throttle."""
     if trial.network is not None:
-        rate = trial.network.inter_node.bandwidth if trial.planned_nodes > 1 else 0.0
+        rate = trial.network.inter_node.bandwidth
     elif one_host:
         rate = 0.0
     else:
         rate = machine.links.bandwidth or PRESETS[DEFAULT_PRESET].inter_node.bandwidth
-    return min(filter(None, (rate, trial.slowdown.links.bandwidth)), default=0.0)
+    workers, links = trial.ranks, []
+    nodes = min(workers, count_nodes(trial, machine))
+    for count, bandwidth in (nodes, rate), (workers, trial.slowdown.links.bandwidth):
+        if count > 1 and bandwidth:
+            hosts = tuple(str(rank * count // workers) for rank in range(workers))
+            links.append(HostLinks(hosts, bandwidth, {}))
+    return links
 
 
-def _exposed_transfer_seconds(trial: Trial, model_bytes: int, rate: float) -> float:
+def _exposed_transfer_seconds(
+    trial: Trial, model_bytes: int, links: HostLinks
+) -> float:
+    busy_seconds = _link_seconds(trial, model_bytes, links)
     if trial.ranks <= MAX_RANKS_FOR_BOUND:
-        links = HostLinks(tuple(map(str, range(trial.ranks))), rate, {})
         with_transfers = step_time_bound(trial, model_bytes, links)
         without_transfers = step_time_bound(trial, model_bytes, links.slower(1e-12))
         if with_transfers and without_transfers:
-            return float(with_transfers.seconds - without_transfers.seconds)
+            step_seconds = with_transfers.seconds
+            if ALGORITHMS[trial.algorithm.kind].traffic == "pairs":
+                # The bound may assume that every partner is on the same node.
+                step_seconds = max(step_seconds, busy_seconds)
+            return float(step_seconds - without_transfers.seconds)
+    return busy_seconds
+
+
+def _link_seconds(trial: Trial, model_bytes: int, links: HostLinks) -> float:
+    """Return a link's busy time per step, if all partners are equally likely."""
     algorithm, settings = ALGORITHMS[trial.algorithm.kind], trial.algorithm.settings
-    models = algorithm.sent(settings, trial.ranks) or 0.0
+    models = algorithm.sent(settings, trial.ranks)
+    if models is None:
+        models = 1.0 if algorithm.traffic == "pairs" else 0.0
     models *= communication.sent_fraction(settings, trial.problem.dtype)
+    hosts = len(set(links.hosts))
     if algorithm.traffic == "all-reduce":
-        models *= 2 * (trial.ranks - 1) / trial.ranks
-    return models * BITS_PER_BYTE * model_bytes / rate
+        models *= 2 * (hosts - 1) / hosts
+    else:
+        sharing = trial.ranks / hosts
+        models *= sharing * (trial.ranks - sharing) / (trial.ranks - 1)
+    return models * BITS_PER_BYTE * model_bytes / links.rate

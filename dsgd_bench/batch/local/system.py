@@ -2,6 +2,7 @@
 
 import os
 import platform
+import shlex
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -42,6 +43,9 @@ class LocalQueue:
                 f"the study has a job on {nodes} nodes, but the local queue has one: "
                 "use --nodes 1, or a machine file with a [slurm] table"
             )
+
+    def check_preview(self, jobs: Sequence[JobRequest]) -> None:
+        """Do nothing, because the local queue accepts every job."""
 
     def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:  # noqa: ARG002
         return None  # the plan has checked the memory of this host
@@ -85,6 +89,10 @@ class LocalQueue:
 
     def explain_state(self, record: JobRecord, state: str) -> str:  # noqa: ARG002
         return ""  # a job waits only for the jobs before it
+
+    def format_cancel_command(self, jobs: Sequence[str], cluster: str) -> str:
+        command = shlex.join(["kill", *jobs])
+        return command if cluster == self.cluster else f"{command}  # on {cluster}"
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         return (

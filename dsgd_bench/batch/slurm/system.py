@@ -1,6 +1,7 @@
 """The `BatchSystem` implementation for Slurm."""
 
 import os
+import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -34,6 +35,9 @@ class Slurm:
     def check_node_counts(self, jobs: Sequence[JobRequest]) -> None:
         partitions.check_node_counts(jobs)
 
+    def check_preview(self, jobs: Sequence[JobRequest]) -> None:
+        partitions.check_names(jobs)
+
     def memory_per_node(self, jobs: Sequence[JobRequest]) -> int | None:
         return partitions.memory_per_node(jobs)
 
@@ -65,6 +69,10 @@ class Slurm:
         if not record.job or state in (states.RUNNING, states.GONE, "completed"):
             return ""
         return reasons.explain(record, state)
+
+    def format_cancel_command(self, jobs: Sequence[str], cluster: str) -> str:
+        clusters = [f"--clusters={cluster}"] if cluster else []
+        return shlex.join(["scancel", *clusters, *jobs])
 
     def lookup_instructions(self, folder: Path, record: JobRecord) -> str:
         clusters = f" --clusters={record.cluster}" if record.cluster else ""

@@ -132,9 +132,11 @@ def _describe_exclusions(study: Study) -> Iterator[str]:
 
 def print_plan(study: Study, machine: Machine | None = None) -> None:
     """Print the estimated cost of a study's trials, and the total."""
+    from dsgd_bench.study.submission import gpu_estimate, submit
+
     main, pilots = split_alternatives(study.trials)
     study = structs.replace(study, trials=(*main, *pilots))
-    costs = plan.estimate_costs(study, machine)
+    costs = submit.estimate_job_costs(study, machine)
     count = pluralize(len(main), "trial")
     count += f" and {len(pilots)} of other forms in a pilot" * bool(pilots)
     if any(map(rounds.may_be_confirmed, main)):
@@ -151,6 +153,8 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
             console.print(line, soft_wrap=True)
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
     notes += describe_sweeps(study)
+    if any(map(gpu_estimate.applies_to, study.trials)):
+        notes.append(gpu_estimate.NOTE)
     for message in dict.fromkeys(
         [*notes, *map(_describe_evaluation, costs), *warnings]
     ):

@@ -192,15 +192,20 @@ def print_dry_run(
     rerun_disturbed: bool = False,
 ) -> None:
     """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
+    from dsgd_bench.batch.base import JobRequest
+    from dsgd_bench.batch.registry import SYSTEMS
     from dsgd_bench.study.submission import submit
 
     rerun_ids = _set_aside_trials(
         submission, legacy=rerun_legacy, disturbed=rerun_disturbed, dry_run=True
     )
     plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
+    scripts = _render_scripts(submission, plan)
+    jobs = list(map(JobRequest, plan.groups, scripts))
+    SYSTEMS[submission.batch.system].check_preview(jobs)
     if plan.groups:
         printing.print_lines(PREVIEW_NOTICE.split("\n"))
-    for script in _render_scripts(submission, plan):
+    for script in scripts:
         printing.print_lines(script.split("\n"))
     _print_overview(submission, plan)
     _warn_about_withheld_variables(submission, plan)

@@ -126,6 +126,11 @@ def describe_setup(columns: Sequence[Column]) -> str:
     if len(networks) == 1 and all(networks):
         parts.append(f"on {networks.pop()}")
     models = list(filter(None, (find_emulated_model(row.group.first) for row in rows)))
+    devices = {row.trial.factors.get("compute.device", "cpu") for row in rows}
+    is_on_mpi = all(row.group.first.fabric == "mpi" for row in rows)
+    if "cuda" in devices or (models and is_on_mpi):
+        names = sorted("GPUs" if device == "cuda" else "CPUs" for device in devices)
+        parts.append(f"on {join_names(names)}")
     return ", ".join(parts) + "." + (f" {_describe_ballast(models)}" if models else "")
 
 

@@ -8,23 +8,27 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
+import numpy as np
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.arrays.cuda_environment import format_install_command
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.batch.slurm import gpus, partitions
 from dsgd_bench.config import naming, nodes
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.standard import benchmark
 from dsgd_bench.config.standard.benchmark_forms import identify_job, split_alternatives
 from dsgd_bench.config.standard.confirming_trials import is_confirming
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
-from dsgd_bench.io.phrases import inflect
+from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.network import AVERAGING_CORES
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, plan
@@ -33,7 +37,10 @@ from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
 from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot
+from dsgd_bench.study.submission.replaced_jobs import describe_replaced_jobs
 from dsgd_bench.trace import trials
+from dsgd_bench.trial import ballast
+from dsgd_bench.trial.standard import omission
 
 UNFIT_NOTE = (
     "earlier jobs have omitted trials for their memory or links: after a repair, "
@@ -163,6 +170,7 @@ def plan_submission(
         **counts,
         notes=(
             *unknown_state_notes(job_records, job_states),
+            *describe_replaced_jobs(submission.folder, job_records, job_states),
             *_describe_benchmark(to_submit, submission),
             *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
@@ -239,6 +247,8 @@ def check_sizes(submission: Submission) -> list[str]:
         for group in _group_by_size(submission, unfinished)
     ]
     system.check_node_counts(jobs)
+    for job in jobs:
+        _check_ballast_fits(system, job)
     warnings = list(check_gpu_request(unfinished, submission.machine))
     warnings += _check_gpu_allocation(unfinished, submission.machine)
     if not any(trial.may_be_omitted for trial in unfinished):
@@ -256,6 +266,33 @@ def check_sizes(submission: Submission) -> list[str]:
     return [*warnings, *forecast_omissions(study.trials, submission.machine, available)]
 
 
+def _check_ballast_fits(system: BatchSystem, job: JobRequest) -> None:
+    """Reject a job whose nodes cannot hold the vectors of ``compute.parameters``."""
+    ranks, one_host = job.group.ranks_per_node, job.group.nodes == 1
+    demands = []
+    for trial in job.group.trials:
+        parameters = trial.compute.parameters
+        if parameters and not ballast.scales_bytes(trial, one_host=one_host):
+            nbytes = parameters * np.dtype(trial.problem.dtype).itemsize
+            demands.append((omission.memory_needed(trial, nbytes, ranks), trial))
+    if not demands or not (available := system.memory_per_node([job])):
+        return
+    needed, trial = max(demands, key=lambda demand: demand[0])
+    if needed > available:
+        raise ConfigError(
+            f"{naming.label(trial.algorithm)} needs {format_gib(needed)} of memory for "
+            f"{pluralize(ranks, 'rank')} on a node, but the job gets at most "
+            f"{format_gib(available)}: give fewer --parameters, lower "
+            "slurm.ranks_per_node, or request more memory in slurm.options; nothing "
+            "was submitted"
+        )
+
+
+def estimate_job_costs(study: Study, machine: Machine | None) -> list[plan.TrialCost]:
+    """Return the costs of a study's trials that ``plan`` and ``submit`` print."""
+    return list(map(gpu_estimate.add_duration, plan.estimate_costs(study, machine)))
+
+
 def _group_by_size(
     submission: Submission, to_group: Sequence[Trial]
 ) -> list[TrialGroup]:
@@ -263,7 +300,7 @@ def _group_by_size(
     batch = submission.batch
     by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
     study = structs.replace(submission.study, trials=tuple(to_group))
-    for cost in map(gpu_estimate.add_duration, plan.estimate_costs(study)):
+    for cost in estimate_job_costs(study, submission.machine):
         by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
     groups = []
     for _, members in sorted(by_size.items()):
@@ -274,7 +311,7 @@ def _group_by_size(
         results = [disk_use.estimate_result_bytes(cost) for cost in costs]
         checkpoints = [disk_use.estimate_checkpoint_bytes(cost) for cost in members]
         resumes = submission.machine.when_stopped != "rerun"
-        added = _estimate_confirmations(submission.study, members)
+        added = _estimate_confirmations(submission, members)
         groups.append(
             TrialGroup(
                 trials=tuple(cost.trial for cost in members),
@@ -294,8 +331,11 @@ def _sum_if_known(values: Sequence[float | None]) -> float | None:
     return sum(known) if len(known) == len(values) else None
 
 
-def _estimate_confirmations(study: Study, members: Sequence[plan.TrialCost]) -> float:
+def _estimate_confirmations(
+    submission: Submission, members: Sequence[plan.TrialCost]
+) -> float:
     """Return the seconds for a job's confirming trials, also of finished conditions."""
+    study = submission.study
     open_jobs, conditions = set(), set()
     for trial in (cost.trial for cost in members):
         if rounds.may_be_confirmed(trial) and not is_confirming(trial):
@@ -309,7 +349,8 @@ def _estimate_confirmations(study: Study, members: Sequence[plan.TrialCost]) -> 
             finished.append(trial)
     costs = list(members)
     if finished:
-        costs += plan.estimate_costs(structs.replace(study, trials=tuple(finished)))
+        study = structs.replace(study, trials=tuple(finished))
+        costs += estimate_job_costs(study, submission.machine)
     return rounds.estimate_seconds((cost.trial, cost.seconds) for cost in costs)
 
 
@@ -557,9 +598,11 @@ def _check_gpu_allocation(trials: Sequence[Trial], machine: Machine) -> Iterator
         )
     # A benchmark selects the GPUs itself, or says why it cannot.
     if all(trial.compute.device == "cpu" and not trial.benchmark for trial in trials):
+        advice = "add --set compute.device=cuda, or remove the request"
+        if not benchmark.has_cupy():
+            advice += f"; GPUs need CuPy: {format_install_command()}"
         yield (
-            "the machine file requests GPUs, but the study computes on CPUs: add --set "
-            "compute.device=cuda, or remove the request"
+            f"the machine file requests GPUs, but the study computes on CPUs: {advice}"
         )
 
 

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from rich.progress import Progress
 
+from dsgd_bench.study import durations
 from dsgd_bench.study import progress as display
+from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.progress import BarProgress
 from tests.support.studies.tiny_trial import TRIAL
 
@@ -63,3 +65,23 @@ def test_long_label_does_not_truncate_the_counters(monkeypatch, capsys):
     last_frame = capsys.readouterr().err.rpartition("\r")[2]
     assert "1/12" in last_frame
     assert "a long label" in last_frame
+
+
+def test_log_shows_the_progress_of_a_long_trial_on_mpi(monkeypatch):
+    written = queue.Queue()
+    monkeypatch.setattr(durations, "estimate_trials", lambda *_: [300.0])
+    countdown = Countdown()
+    countdown.expect([TRIAL])
+    before = set(threading.enumerate())
+    with display.show_study_progress() as lines:
+        lines.expecting(countdown)
+        monkeypatch.setattr(display, "LOG_INTERVAL_SECONDS", 0.01)
+        monkeypatch.setattr(display.printing, "print_stderr", written.put)
+        lines.starting(TRIAL, 1, 2)
+        (watching,) = set(threading.enumerate()) - before
+        assert written.get(timeout=30).endswith(" s of an estimated 300 s")
+        lines.evaluating(3, 9)
+        later = [written.get(timeout=30) for _ in range(written.qsize() + 2)]
+        assert later[-1].endswith(" s, evaluated 3 of 9 points")
+    watching.join(30)
+    assert not watching.is_alive()

@@ -112,3 +112,19 @@ def test_memory_is_that_of_the_largest_node_that_the_script_may_get(
     job = JobRequest(group=None, script=f"#!/bin/sh\n#SBATCH {directive}\n")
     with mock.patch.dict(os.environ, SBATCH_PARTITION=variable):
         assert SYSTEMS["slurm"].memory_per_node([job]) == (mib and mib * 2**20)
+
+
+@pytest.mark.parametrize(
+    ("keys", "status"),
+    [
+        ('partition = "small"', 0),
+        ('partition = "smal"', 2),
+        ('partition = "large,smal"', 2),
+        ("partitions = { smal = 2 }", 2),
+    ],
+)
+def test_a_dry_run_rejects_a_misspelled_partition(slurm, capsys, keys, status):
+    install_command(slurm, "scontrol", SCONTROL.format(plugins="(null)"))
+    Path("machine.toml").write_text(MACHINE + keys)
+    assert slurm.submit("--dry-run") == status
+    assert ("no partition smal " in capsys.readouterr().err) == bool(status)

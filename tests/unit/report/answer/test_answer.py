@@ -294,6 +294,7 @@ def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
     assert "large messages, SGP is fastest, 4.00 times" in overview.lead
     assert "OSGP (16 bits, 2 batches per step)" in note(overview, "Forms")
     assert "2.56M parameters" in note(overview, "Set-up")
+    assert "on CPUs." in note(overview, "Set-up")
     lines = format_answer(overview, 80)
     assert sum(line.startswith("DASGD ") for line in lines) == 1
 
