@@ -165,5 +165,7 @@ def _delayed(target: "TimeToTarget", rollback: Rollback) -> "TimeToTarget":
         sustained=target.sustained and _delayed(target.sustained, rollback),
     )
     if seconds is None:
-        return structs.replace(delayed, resolution=None, samples=None, rule=None)
+        return structs.replace(
+            delayed, resolution=None, spacing=None, samples=None, rule=None
+        )
     return delayed

@@ -61,6 +61,9 @@ class TimeToTarget(Struct, frozen=True):
     sustained : TimeToTarget or None
         The same fields for the sustained crossing, while those above describe the first
         one. None in traces of earlier versions.
+    spacing : float or None
+        The part of `resolution` that is due to the spacing of the evaluation points.
+        None before trace format 14, where it is the whole `resolution`.
     """
 
     seconds: float | None = None
@@ -71,6 +74,16 @@ class TimeToTarget(Struct, frozen=True):
     all_reduce: float | None = None
     interpolated: bool = True
     sustained: "TimeToTarget | None" = None
+    spacing: float | None = None
+
+    def without_noise(self) -> "TimeToTarget":
+        """Return the result as trace formats before 14 store it."""
+        return structs.replace(
+            self,
+            resolution=self.resolution if self.spacing is None else self.spacing,
+            spacing=None,
+            sustained=self.sustained and self.sustained.without_noise(),
+        )
 
 
 class _Crossing(Struct, frozen=True):
