@@ -39,7 +39,7 @@ def simulate_with_progress(
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = adoption.adopt(study, results)
     with (
-        pending.recorded(study, results) if is_command else nullcontext(),
+        pending.recorded(study, results, is_call=True) if is_command else nullcontext(),
         show_study_progress(silent=silent) as display,
     ):
         return simulation.simulate_study(study, results, display, jobs)

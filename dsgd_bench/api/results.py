@@ -1,10 +1,12 @@
 """Python API for the results of a study: configurations, trials, traces and figures."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dsgd_bench.analysis.selection.folder import LATEST, Viewpoint
 from dsgd_bench.analysis.standard.diagnosis.findings import Finding
 from dsgd_bench.api.columns import ResultTable
 from dsgd_bench.config.report_settings import ReportSettings
@@ -109,13 +111,24 @@ class Results:
     @cached_property
     def report(self) -> Report:
         """The underlying `Report`; `report.write(folder)` writes tables and figures."""
+        return self._read(LATEST)
+
+    def _read(self, viewpoint: Viewpoint) -> Report:
         return read_report(
             *self._folders,
             ids=self._trials,
             former_names=self._former_names,
             settings=self._settings,
             is_whole=self._is_whole,
+            viewpoint=viewpoint,
         )
+
+    @cached_property
+    def _with_slowdowns(self) -> tuple[StudyReport, ...]:
+        """The studies, whose selections include a program's loop over slowdowns."""
+        if any(study.selection for study in self.report.studies):
+            return self._read(Viewpoint(joins_slowdowns=True)).studies
+        return self.report.studies
 
     @cached_property
     def points(self) -> ResultTable:
@@ -156,6 +169,8 @@ class Results:
     def figures(self) -> "LazyMapping[LazyFigure]":
         """The report's figures, keyed by name and drawn on demand.
 
+        A figure that the latest settings lack the data for is drawn from all trials.
+
         Raises
         ------
         ConfigError
@@ -163,15 +178,26 @@ class Results:
         """
         from dsgd_bench.api import figures
 
-        return LazyMapping("figure", figures.figure_factories(self.report.studies))
+        studies = self.report.studies
+        factories = figures.figure_factories(studies)
+        if any(study.selection for study in studies):
+            factories |= figures.figure_factories(self._with_slowdowns)
+            whole = [replace(x, selection=None) if x.selection else x for x in studies]
+            for name, factory in figures.figure_factories(whole).items():
+                factories.setdefault(name, factory)
+        return LazyMapping("figure", factories)
 
     @property
     def _selected(self) -> list[StudyReport]:
-        return [study.selected for study in self.report.studies]
+        return [study.selected for study in self._with_slowdowns]
 
     @property
     def verdicts(self) -> list[Verdict]:
-        """The winner of each condition, with its time and a one-sentence summary."""
+        """The winner of each condition, with its time and a one-sentence summary.
+
+        They concern the latest settings, under all slowdowns with which `run` or
+        `simulate` was called for them.
+        """
         return [verdict for study in self._selected for verdict in study.verdicts]
 
     @property

@@ -77,11 +77,13 @@ def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study 
     from dsgd_bench import report
     from dsgd_bench.analysis.aggregation import group_runs
     from dsgd_bench.analysis.comparison import compare_configs
+    from dsgd_bench.analysis.selection.folder import Viewpoint
 
     simulated = any(trial.network is not None for trial in study.trials)
+    own = Viewpoint(frozenset(map(trial_id, study.trials)))
     rows = [
         row
-        for reported in report.read_report(outcome.folder).studies
+        for reported in report.read_report(outcome.folder, viewpoint=own).studies
         if reported.folder == outcome.folder and reported.simulated == simulated
         for row in reported.selected.rows
     ]

@@ -47,14 +47,19 @@ class OutputMode:
         formats: Sequence[str] = (),
         *,
         every_figure: bool = False,
+        printed: "Report | None" = None,
     ) -> "Report":
-        """Print and write a report, the figures last; see `Report.write`."""
+        """Print and write a report, the figures last; see `Report.write`.
+
+        A `printed` report takes its place on the terminal.
+        """
         from dsgd_bench.report.tables.renderers import terminal_width
 
         width = terminal_width()
 
         def print_body() -> None:
-            _print_paragraphs(report.format_body(width, is_full=self.full))
+            shown = printed or report
+            _print_paragraphs(shown.format_body(width, is_full=self.full))
             printing.flush()
 
         written = report.write(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 if TYPE_CHECKING:
     from dsgd_bench.study.outcomes import StudyOutcome
 if TYPE_CHECKING:
-    from dsgd_bench.report import StudyStatus
+    from dsgd_bench.report import Report, StudyStatus
 
 PIPED_OUTPUT = OutputMode()
 
@@ -34,6 +34,11 @@ EARLY_REPORT_NOTE = (
     " the answer above still holds."
 )
 
+OVERTAKEN_NOTE = (
+    "The answer above is for this command's settings. The folder's report is for those"
+    " of a later command; run this one again to return to its settings."
+)
+
 
 def report_outcome(
     outcome: "StudyOutcome",
@@ -44,6 +49,7 @@ def report_outcome(
 ) -> int:
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
+    from dsgd_bench.analysis.selection.folder import Viewpoint
     from dsgd_bench.cli import skipped_trials
     from dsgd_bench.config.identity import trial_id
     from dsgd_bench.study.reuse import saved_models
@@ -53,7 +59,11 @@ def report_outcome(
     _print_failures(outcome)
     has_results = bool(outcome.finished or outcome.skipped)
     study_report = (
-        report.read_report(outcome.folder, former_names=study.former_names)
+        report.read_report(
+            outcome.folder,
+            former_names=study.former_names,
+            viewpoint=Viewpoint(frozenset(planned)),
+        )
         if has_results
         else report.Report((), "")
     )
@@ -62,7 +72,7 @@ def report_outcome(
     _print_study_figures(study, study_status, mllog=mllog, output=output)
     fully_written = True
     if has_results:
-        fully_written = output.publish(study_report, outcome.folder).complete
+        fully_written = _publish(study_report, study, outcome.folder, output)
     printing.print_lines(saved_models.describe(study, outcome.folder))
     # Another process may have ended a trial since this one found it locked.
     states = [state for _, state in study_status.states]
@@ -89,6 +99,22 @@ def report_outcome(
         hashed = study_status.without_confirmations(planned)
         printing.print_lines([report.sentinel(is_valid, hashed)])
     return status
+
+
+def _publish(own: "Report", study: "Study", folder: Path, output: OutputMode) -> bool:
+    """Print a command's answer, and write the folder's; return whether that worked."""
+    from dsgd_bench import report
+    from dsgd_bench.config.identity import trial_id
+    from dsgd_bench.trace import command_record
+
+    ids = set(map(trial_id, study.trials))
+    latest = own
+    if not command_record.is_latest(folder, ids):
+        latest = report.read_report(folder, former_names=study.former_names)
+    written = output.publish(latest, folder, printed=own)
+    if any(ids & answer.left_out_ids for answer in latest.studies):
+        printing.print_line(OVERTAKEN_NOTE)
+    return written.complete
 
 
 def report_early(folder: Path, study: "Study") -> None:

@@ -20,7 +20,9 @@ from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.selection.folder import (
+    LATEST,
     AbsentTrial,
+    Viewpoint,
     list_unusable,
     read_missing,
     select_in_folder,
@@ -176,7 +178,11 @@ class CollectedTrials:
 
 
 def collect(
-    folder: Path, ids: Collection[str] | None = None, *, is_whole: bool = False
+    folder: Path,
+    ids: Collection[str] | None = None,
+    *,
+    is_whole: bool = False,
+    viewpoint: Viewpoint = LATEST,
 ) -> list[CollectedTrials]:
     """Read every trial under `folder` and group the results by study and fabric.
 
@@ -186,7 +192,7 @@ def collect(
         A folder containing one trial, one study, or several studies.
     ids : collection of str, optional
         Read only the trials with these ids.
-    is_whole : bool
+    is_whole, viewpoint
         See `read_report`.
 
     Raises
@@ -241,16 +247,20 @@ def collect(
         collected.repeated = latest.count_repeated(collected.folder)
         collected.rows = [latest.describe(collected.folder, x) for x in collected.rows]
         is_study = not (collected.benchmark_size or collected.user_loop)
-        left_out = _select(collected) if is_whole and is_study else ()
+        left_out = _select(collected, viewpoint) if is_whole and is_study else ()
         _separate_cases(collected, left_out)
     return list(studies.values())
 
 
-def _select(study: CollectedTrials) -> Collection[str]:
+def _select(study: CollectedTrials, viewpoint: Viewpoint) -> Collection[str]:
     """Set the `selection` of a study, and return the ids of its other trials."""
     ids = {folder: study.ids[folder] for folder in study.states}
     left_out, study.without_run, missing = select_in_folder(
-        study.folder, ids, study.rows, is_simulated=study.fabric == VIRTUAL
+        study.folder,
+        ids,
+        study.rows,
+        is_simulated=study.fabric == VIRTUAL,
+        viewpoint=viewpoint,
     )
     study.missing = {k: v for k, v in study.missing.items() if k not in left_out}
     study.missing |= missing

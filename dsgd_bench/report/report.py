@@ -13,6 +13,7 @@ import numpy as np
 from dsgd_bench.analysis.labels import PARAMETERS_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.obsolete_runs import with_original_labels
+from dsgd_bench.analysis.selection.folder import LATEST, Viewpoint
 from dsgd_bench.analysis.standard.advice.rows import confirms_advice
 from dsgd_bench.analysis.standard.hours.critical_batch import (
     check_applicable,
@@ -305,7 +306,14 @@ class StudyStatus:
     def incomplete(self) -> bool:
         """Whether a trial is missing or unfinished, other than one that is left out."""
         awaited = {name for name, x in self.states if x in COUNTED_OUTCOMES["missing"]}
-        return bool(awaited.difference(*(x.left_out_ids for x in self.report.studies)))
+        return bool(awaited - self._left_out)
+
+    @property
+    def _left_out(self) -> set[str]:
+        """The ids of the trials that are in no study's answer."""
+        studies = self.report.studies
+        selected = {x.ids[folder] for x in studies for folder in x.selected.states}
+        return {name for study in studies for name in study.left_out_ids} - selected
 
     @property
     def missed(self) -> bool:
@@ -314,8 +322,8 @@ class StudyStatus:
         It does for controls, for a row's weaker forms, and for the losers under large
         messages if these are only one of its conditions.
         """
-        verdicts = [x for study in self.report.studies for x in study.verdicts]
-        excused = verdict.list_beaten_trials(verdicts)
+        verdicts = [x for study in self.report.studies for x in study.selected.verdicts]
+        excused = verdict.list_beaten_trials(verdicts) | self._left_out
         if any(PARAMETERS_KEY not in run.trial.factors for run in self.rows):
             for loser in (config for x in verdicts for config in x.behind):
                 if PARAMETERS_KEY in loser.trial.factors:
@@ -368,9 +376,15 @@ class StudyStatus:
                     yield from mllog.mllog_lines(open_trace(study.traces[run.trial.id]))
 
     def sentinel(self, *, is_written: bool = True) -> str:
-        """Return the last line: OK if all trials have ended, and none is faulty."""
+        """Return the last line: OK if the answer's trials have all ended validly."""
         ids = self.without_confirmations([trial for trial, _ in self.states])
-        is_valid = not (self.crashed or self.invalid or self.incomplete)
+        left_out = self._left_out
+        answer = replace(
+            self,
+            states=tuple(x for x in self.states if x[0] not in left_out),
+            verified=tuple(x for x in self.verified if x.trial_id not in left_out),
+        )
+        is_valid = not (answer.crashed or answer.invalid or answer.incomplete)
         return sentinel(is_written and is_valid, ids)
 
     def without_confirmations(self, ids: Collection[str]) -> list[str]:
@@ -387,6 +401,7 @@ def read_report(
     former_names: bool | None = None,
     settings: ReportSettings | None = None,
     is_whole: bool = False,
+    viewpoint: Viewpoint = LATEST,
 ) -> Report:
     """Read every finished or failed trial under `folders`, without writing files.
 
@@ -403,6 +418,8 @@ def read_report(
         Values that replace the stored ones; see `config.report_settings`.
     is_whole : bool
         Whether `ids` only list the folders. Otherwise they replace the selection.
+    viewpoint : Viewpoint
+        The answer that is wanted; by default that of each folder's latest command.
 
     Raises
     ------
@@ -411,8 +428,9 @@ def read_report(
     TraceError
         If a folder has no finished or failed trial.
     """
-    outermost = _outermost_folders(folders)
-    collected = [x for top in outermost for x in collect(top, ids, is_whole=is_whole)]
+    collected = []
+    for folder in _outermost_folders(folders):
+        collected += collect(folder, ids, is_whole=is_whole, viewpoint=viewpoint)
     if former_names is None:
         former_names = all(were_used(each.folder) for each in collected)
     settings = settings or {}

@@ -2,11 +2,12 @@
 
 A folder keeps the trials of all settings that were ever run in it. `RECORD_FILE` tells
 a report which of them belong together, and which came last; see `analysis.selection`.
+A command is appended when it starts, and no entry is ever changed.
 """
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,7 +15,6 @@ import msgspec
 from msgspec import Struct, structs
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config import exclusions
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rivals import forms, large_messages
 from dsgd_bench.errors import TraceError
@@ -41,13 +41,10 @@ class Configuration(Struct, frozen=True):
         One of its trials, without the source code of plug-ins.
     runs : tuple of (int, int)
         The repeat and the seed of each trial.
-    is_largest_only : bool
-        Whether the study has this configuration only at its largest size.
     """
 
     trial: Trial
     runs: tuple[tuple[int, int], ...]
-    is_largest_only: bool = False
 
     def list_trials(self) -> list[Trial]:
         """Return the trial of each run."""
@@ -71,12 +68,19 @@ class Command(Struct, frozen=True):
         The keys in ``study.zip``, whose values may belong to a size or an algorithm.
     line : str
         The command line of a measurement, which a report may quote but never runs.
+    is_round : bool
+        Whether the entry only adds repeats to the last command before it that has these
+        configurations. That command keeps its place in the order.
+    is_call : bool
+        Whether the command was a call of the Python interface.
     """
 
     configurations: tuple[Configuration, ...]
     settings: dict[str, str] = {}
     zipped: tuple[str, ...] = ()
     line: str = ""
+    is_round: bool = False
+    is_call: bool = False
 
     @property
     def is_simulated(self) -> bool:
@@ -86,6 +90,15 @@ class Command(Struct, frozen=True):
     def list_trials(self) -> list[Trial]:
         """Return all requested trials."""
         return [trial for entry in self.configurations for trial in entry.list_trials()]
+
+    def list_ids(self) -> set[str]:
+        """Return the ids of all requested trials."""
+        return set(map(trial_id, self.list_trials()))
+
+    def extend(self, other: "Command") -> "Command":
+        """Return the command with the trials of another one added."""
+        trials = [*self.list_trials(), *other.list_trials()]
+        return structs.replace(self, configurations=_group_repeats(trials))
 
     def restrict(self, ids: Collection[str]) -> "Command":
         """Return the command with only the trials that have one of the `ids`."""
@@ -100,12 +113,14 @@ class Command(Struct, frozen=True):
 def add(
     study: Study,
     folder: Path,
-    is_expected: Callable[[Trial], bool],
     *,
     is_subset: bool = False,
     line: str = "",
+    is_call: bool = False,
 ) -> None:
-    """Record a study as the latest command; the caller holds the folder's lock.
+    """Append a study to the record; the caller holds the folder's lock.
+
+    It becomes the latest command, unless it only `adds_repeats` to an earlier one.
 
     Parameters
     ----------
@@ -113,12 +128,9 @@ def add(
         The requested trials.
     folder : Path
         The study's results folder.
-    is_expected : callable
-        Returns whether a trial has started or is pending. Earlier commands lose their
-        other trials, so that those edited out of the study do not stay missing.
     is_subset : bool
         Whether the trials only extend the last command that had the same settings.
-    line : str
+    line, is_call
         See `Command`.
 
     Raises
@@ -128,45 +140,72 @@ def add(
     TraceError
         See `read`.
     """
-    commands, latest = read(folder), _describe_command(study, study.trials)
-    for command in reversed(commands if is_subset else []):
-        has_same_fabric = command.is_simulated == latest.is_simulated
-        if has_same_fabric and command.settings == latest.settings:
-            latest = _describe_command(study, [*command.list_trials(), *study.trials])
-            line = command.line
-            break
+    entries = _read_entries(folder)
+    commands = _join_rounds(entries)
+    zips = study.tables.get("study", {}).get("zip", ())
+    entry = Command(
+        _group_repeats(study.trials),
+        _hash_settings(study),
+        zipped=tuple(key.removeprefix("study.") for keys in zips for key in keys),
+        # Any other line could not be pasted, and need not be valid UTF-8.
+        line=line if line.isprintable() else "",
+        is_call=is_call,
+    )
+    if adds_repeats(study) and _find_origin(entry, commands) is not None:
+        entry = structs.replace(entry, is_round=True)
+    elif is_subset or adds_repeats(study):
+        for command in reversed(commands):
+            has_same_fabric = command.is_simulated == entry.is_simulated
+            if has_same_fabric and command.settings == entry.settings:
+                entry = command.extend(entry)
+                break
+    if not entries or _encode(entries[-1]) != _encode(entry):
+        write(folder, [*entries, entry])
 
-    latest_ids = set(map(trial_id, latest.list_trials()))
-    earlier = []
-    for command in commands:
-        ids = set(map(trial_id, filter(is_expected, command.list_trials())))
-        if not ids <= latest_ids:
-            earlier.append(command.restrict(ids))
-    if not line.isprintable():  # it could not be pasted, and need not be valid UTF-8
-        line = ""
-    write(folder, [*earlier, structs.replace(latest, line=line)])
+
+def adds_repeats(study: Study) -> bool:
+    """Return whether a study is a further round, which has no first repeat."""
+    return all(trial.repeat for trial in study.trials)
 
 
-def _describe_command(study: Study, trials: Sequence[Trial]) -> Command:
+def _identify_configuration(trial: Trial) -> str:
+    return trial_id(structs.replace(trial, repeat=0, seed=0))
+
+
+def _group_repeats(trials: Sequence[Trial]) -> tuple[Configuration, ...]:
     repeats: dict[str, list[Trial]] = {}
     for trial in trials:
-        name = trial_id(structs.replace(trial, repeat=0, seed=0))
-        repeats.setdefault(name, []).append(trial)
-
-    rules = exclusions.read_exclusions(study.tables.get("exclude", []))
-    thinning = [rule for rule in rules if rule.keep_largest]
-    has_large_condition = large_messages.read_options(study.tables) is not None
+        repeats.setdefault(_identify_configuration(trial), []).append(trial)
     configurations = []
     for members in repeats.values():
         runs = tuple(sorted({(trial.repeat, trial.seed) for trial in members}))
-        trial = _without_code(members[0])
-        is_thinned = bool(exclusions.find_exclusion_reason(trial, thinning))
-        is_large = has_large_condition and trial.compute.parameters > 0
-        configurations.append(Configuration(trial, runs, is_thinned or is_large))
+        configurations.append(Configuration(_without_code(members[0]), runs))
+    return tuple(configurations)
 
-    zips = study.tables.get("study", {}).get("zip", ())
-    zipped = tuple(key.removeprefix("study.") for keys in zips for key in keys)
-    return Command(tuple(configurations), _hash_settings(study), zipped)
+
+def _find_origin(entry: Command, commands: Sequence[Command]) -> int | None:
+    """Return the index of the last command that has all configurations of a round."""
+
+    def identify(command: Command) -> set[str]:
+        return {_identify_configuration(x.trial) for x in command.configurations}
+
+    repeated = identify(entry)
+    for index in reversed(range(len(commands))):
+        if repeated <= identify(commands[index]):
+            return index
+    return None
+
+
+def _join_rounds(entries: Sequence[Command]) -> list[Command]:
+    """Return the commands with their rounds; of equal ones, only the last."""
+    commands: list[Command] = []
+    for entry in entries:
+        origin = _find_origin(entry, commands) if entry.is_round else None
+        if origin is None:
+            commands.append(entry)
+        else:
+            commands[origin] = commands[origin].extend(entry)
+    return [x for index, x in enumerate(commands) if x not in commands[index + 1 :]]
 
 
 def _without_code(trial: Trial) -> Trial:
@@ -201,13 +240,19 @@ def list_lines(folder: Path, ids: Collection[str]) -> list[str]:
     remaining, lines = set(ids), list[str]()
     with suppress(TraceError):
         for command in reversed(read(folder)):
-            requested = set(map(trial_id, command.list_trials()))
+            requested = command.list_ids()
             if not command.is_simulated and (remaining & requested or not lines):
                 lines.append(command.line)
                 remaining -= requested
     # A line that occurs twice has read two versions of its study file.
     is_repeatable = all(lines) and len(set(lines)) == len(lines)
     return lines[::-1] if is_repeatable and not remaining else []
+
+
+def is_latest(folder: Path, ids: Collection[str]) -> bool:
+    """Return whether no command was recorded after the one that has these trials."""
+    commands = read(folder)
+    return not commands or commands[-1].list_ids().issuperset(ids)
 
 
 def read(folder: Path) -> list[Command]:
@@ -218,6 +263,10 @@ def read(folder: Path) -> list[Command]:
     TraceError
         If the record is damaged, or from a later version.
     """
+    return _join_rounds(_read_entries(folder))
+
+
+def _read_entries(folder: Path) -> list[Command]:
     path = folder / RECORD_FILE
     try:
         content = files.read_bytes(path, limit=MAX_RECORD_BYTES)
@@ -237,12 +286,15 @@ def read(folder: Path) -> list[Command]:
 
 def write(folder: Path, commands: Sequence[Command]) -> None:
     """Write the record atomically, or raise an `OSError`."""
-    stored = []
-    for command in commands:
-        configurations = [
-            structs.asdict(entry) | {"trial": entry.trial.to_stored()}
-            for entry in command.configurations
-        ]
-        stored.append(structs.asdict(command) | {"configurations": configurations})
+    stored = [msgspec.Raw(_encode(command)) for command in commands]
     table = {formats.KEY: formats.COMMAND_RECORD.version, "commands": stored}
     files.write_bytes(folder / RECORD_FILE, msgspec.json.encode(table) + b"\n")
+
+
+def _encode(command: Command) -> bytes:
+    configurations = [
+        structs.asdict(entry) | {"trial": entry.trial.to_stored()}
+        for entry in command.configurations
+    ]
+    table = structs.asdict(command) | {"configurations": configurations}
+    return msgspec.json.encode(table)

@@ -6,7 +6,7 @@ interrupted, or partly rejected by the batch system, would look complete.
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -23,7 +23,7 @@ from dsgd_bench.io.trial_folder import STARTED_FILES
 from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace import command_record
-from dsgd_bench.trace.trials import TrialLocator
+from dsgd_bench.trace.trials import TrialLocator, read_trials
 
 PENDING_FILE = "pending.txt"
 """A list of trials like that of a job: each line has an id and a description."""
@@ -36,73 +36,113 @@ _DESCRIPTION = re.compile(r"(?P<algorithm>.*?) on (?P<ranks>\d{1,9}) ranks?\b")
 
 
 def record(
-    study: Study, results: Path, *, is_part: bool = False, line: str = ""
+    study: Study,
+    results: Path,
+    *,
+    is_part: bool = False,
+    line: str = "",
+    is_call: bool = False,
 ) -> None:
     """Record a study as the latest command, and list its trials that have not started.
 
-    They replace the earlier list, so that trials that were edited out of the study do
-    not stay missing. If the study `is_part` of a larger one, they extend the list.
-    `line` is the command as typed.
+    They replace the earlier list, unless the study `is_part` of a larger one. Which
+    other trials stay missing follows from the `command_record`, which describes `line`
+    and `is_call`.
 
     Raises
     ------
     TraceError
         If the record of commands is damaged.
     """
-    folder = results / study.name
+    record_command(study, results, is_subset=False, line=line, is_call=is_call)
+    extends = is_part or command_record.adds_repeats(study)
+    update_list(results / study.name, study.trials, extends=extends)
+
+
+def update_list(
+    folder: Path, trials: Sequence[Trial] = (), *, extends: bool = True
+) -> None:
+    """Add trials to the folder's list, and remove those that have started."""
     places = TrialLocator(folder)
     # The command itself reports a folder that it cannot use.
-    with suppress(OSError, TraceError), lock_records(folder):
-        listed = _read_list(folder / PENDING_FILE) if is_part else {}
-        listed |= {
-            trial_id(trial): naming.describe_trial(trial)
-            for trial in study.trials
-            if not _has_started(places.of(trial).path)
-        }
+    with suppress(OSError), lock_records(folder):
+        listed: dict[str, str] = {}
+        with suppress(TraceError):
+            listed = _read_list(folder / PENDING_FILE)
+        if listed and not extends:
+            listed = _keep_unrecorded(folder, listed, trials)
+        for trial in trials:
+            if not has_started(places.of(trial).path):
+                listed[trial_id(trial)] = naming.describe_trial(trial)
         lines = [
             f"{name} {description}\n"
             for name, description in listed.items()
-            if not _has_started(folder / name)
+            if not has_started(folder / name)
         ]
         if lines:
             files.write_text(folder / PENDING_FILE, "".join(lines))
         else:
             (folder / PENDING_FILE).unlink(missing_ok=True)
-    adds_repeats = all(trial.repeat for trial in study.trials)
-    record_command(study, results, is_subset=adds_repeats, line=line)
+
+
+def _keep_unrecorded(
+    folder: Path, listed: Mapping[str, str], trials: Sequence[Trial]
+) -> dict[str, str]:
+    """Return the entries that only the list knows, for half-finished other sizes.
+
+    They belong to a benchmark, or to a release that recorded no commands.
+    """
+    unrecorded = set(listed)
+    for command in command_record.read(folder):
+        unrecorded -= command.list_ids()
+    if not unrecorded:
+        return {}
+    sizes = {trial.mpi_ranks for trial in read_trials(folder)}
+    sizes -= {trial.mpi_ranks for trial in trials}
+    kept = {}
+    for name, description in listed.items():
+        match = _DESCRIPTION.match(description)
+        if name in unrecorded and match and int(match["ranks"]) in sizes:
+            kept[name] = description
+    return kept
 
 
 def record_command(
-    study: Study, results: Path, *, is_subset: bool, line: str = ""
+    study: Study,
+    results: Path,
+    *,
+    is_subset: bool,
+    line: str = "",
+    is_call: bool = False,
 ) -> None:
     """Add a study to its folder's `command_record`, unless it is a benchmark."""
     folder = results / study.name
-    places = TrialLocator(folder)
     if not study.trials or study.trials[0].benchmark:
         return
-    if not study.tables and _has_started(places.of(study.trials[0]).path):
+    places = TrialLocator(folder)
+    if not study.tables and all(has_started(places.of(x).path) for x in study.trials):
         return  # a trace that is run again in its own folder changes no setting
-    listed: dict[str, str] = {}
-
-    def is_expected(trial: Trial) -> bool:
-        return trial_id(trial) in listed or _has_started(places.of(trial).path)
-
     with suppress(OSError), lock_records(folder):
-        with suppress(TraceError):
-            listed = read(folder)
-        command_record.add(study, folder, is_expected, is_subset=is_subset, line=line)
+        command_record.add(
+            study, folder, is_subset=is_subset, line=line, is_call=is_call
+        )
 
 
 @contextmanager
 def recorded(
-    study: Study, results: Path, *, is_part: bool = False, line: str = ""
+    study: Study,
+    results: Path,
+    *,
+    is_part: bool = False,
+    line: str = "",
+    is_call: bool = False,
 ) -> Iterator[None]:
-    """Keep the record of a study that runs in the block; a complete run leaves none."""
-    record(study, results, is_part=is_part, line=line)
+    """Call `record` for a study that runs in the block; a whole run leaves no list."""
+    record(study, results, is_part=is_part, line=line, is_call=is_call)
     try:
         yield
     finally:
-        record(study, results, is_part=is_part, line=line)
+        update_list(results / study.name)
 
 
 def read(folder: Path) -> dict[str, str]:
@@ -113,10 +153,16 @@ def read(folder: Path) -> dict[str, str]:
     TraceError
         If a list of trials cannot be read.
     """
-    listed = _read_list(folder / PENDING_FILE)
+    listed = _read_list(folder / PENDING_FILE) | read_submitted(folder)
+    return {name: x for name, x in listed.items() if not has_started(folder / name)}
+
+
+def read_submitted(folder: Path) -> dict[str, str]:
+    """Return id -> description of the trials of all jobs; raise as `read` does."""
+    listed: dict[str, str] = {}
     for path in sorted((folder / JOBS_FOLDER).glob(f"*/{TRIALS_FILE}")):
         listed |= _read_list(path)
-    return {name: x for name, x in listed.items() if not _has_started(folder / name)}
+    return listed
 
 
 def describe(missing: Mapping[str, str]) -> str:
@@ -148,5 +194,6 @@ def _read_list(path: Path) -> dict[str, str]:
     return {name: text for name, text in listed.items() if name.isalnum()}
 
 
-def _has_started(folder: Path) -> bool:
+def has_started(folder: Path) -> bool:
+    """Return whether a trial was ever started in its folder."""
     return any((folder / name).exists() for name in STARTED_FILES)

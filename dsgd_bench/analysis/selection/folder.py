@@ -1,7 +1,7 @@
 """The selection among the trials of one study folder, and its trials without a run."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -10,16 +10,21 @@ from typing import Literal, NamedTuple
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.labels import OBSOLETE_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.analysis.selection.rules import Candidate, Request, select_trials
+from dsgd_bench.analysis.selection.rules import (
+    Candidate,
+    Progress,
+    Request,
+    select_trials,
+)
 from dsgd_bench.analysis.selection.unrecorded import StoredTrial, infer_requests
 from dsgd_bench.config import naming
 from dsgd_bench.errors import TraceError
-from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import command_record, pending
-from dsgd_bench.trace.trials import read_trial
+from dsgd_bench.trace.trials import TrialLocator, read_trial
 
-AbsenceReason = Literal["failed", "unreadable", "unfinished", "not started", "deleted"]
+AbsenceReason = Literal["failed", "unreadable", "unfinished", "missing"]
 
 UNUSABLE_STATUSES: dict[str, AbsenceReason] = {
     "crashed": "failed",
@@ -32,6 +37,24 @@ class AbsentTrial(NamedTuple):
 
     trial: TrialInfo
     reason: AbsenceReason
+
+
+class Viewpoint(NamedTuple):
+    """Departures from the folder's own answer, which is that of its latest command.
+
+    Attributes
+    ----------
+    own_ids : frozenset of str
+        The trials of a command that answers for itself, as if it had been given last.
+    joins_slowdowns : bool
+        Whether calls of the Python interface that differ only in the slowdown join.
+    """
+
+    own_ids: frozenset[str] = frozenset()
+    joins_slowdowns: bool = False
+
+
+LATEST = Viewpoint()
 
 
 class Selection(NamedTuple):
@@ -58,6 +81,7 @@ def select_in_folder(
     rows: Sequence[RunMetrics],
     *,
     is_simulated: bool,
+    viewpoint: Viewpoint = LATEST,
 ) -> Selection:
     """Select among the measured or the simulated trials of a study's results folder.
 
@@ -71,6 +95,8 @@ def select_in_folder(
         The runs of those that have ended.
     is_simulated : bool
         Whether these trials are the simulated ones.
+    viewpoint : Viewpoint
+        The answer that is wanted.
 
     Raises
     ------
@@ -80,41 +106,54 @@ def select_in_folder(
     runs = {run.trial.id: run for run in rows}
     study = rows[0].trial.study if rows else folder.name
     known: dict[str, Trial] = {}
+    folders = {name: place for place, name in ids.items()}
+    progress = _read_lists(folder)
+    progress |= dict.fromkeys(folders, Progress.STARTED)
+    progress |= dict.fromkeys(runs, Progress.ENDED)
 
-    def describe(trial: Trial) -> TrialInfo:
+    def describe(trial: Trial) -> Candidate:
         info = trial_info(trial, study)
         known[info.id] = trial
         if info.id in runs:
             info = replace(info, nodes=runs[info.id].trial.nodes)
-        return info
+        state = progress.get(info.id, Progress.UNLISTED)
+        return Candidate(info, _locate_plugins(trial), state)
 
-    requests = _read_requests(folder, describe, is_simulated=is_simulated)
+    requests = _read_requests(folder, describe, viewpoint, is_simulated=is_simulated)
     unrecorded = []
     for place, name in ids.items():
         if name not in known and (trial := read_trial(place)):
-            candidate = Candidate(describe(trial), _locate_plugins(trial))
-            stored = StoredTrial(place, candidate, trial.nodes, runs.get(name))
+            stored = StoredTrial(place, describe(trial), trial.nodes, runs.get(name))
             unrecorded.append(stored)
-    requests += infer_requests(unrecorded)
+    selected = _select_runs([*requests, *infer_requests(unrecorded)], runs)
 
-    # Until the latest settings have a run, the answer concerns the previous ones.
-    selected: dict[str, TrialInfo] = {}
-    for first in range(len(requests)):
-        selected |= {trial.id: trial for trial in select_trials(requests[first:])}
-        if selected.keys() & runs.keys():
-            break
-
-    folders = {name: place for place, name in ids.items()}
-    awaited: Collection[str] = ()
-    with suppress(TraceError):
-        awaited = pending.read(folder)
+    measured = {
+        _identify_seed(selected[name]) for name in selected.keys() & runs.keys()
+    }
     without_run = []
     for name in sorted(selected.keys() - runs.keys()):
-        reason = _explain_absence(folders.get(name), is_pending=name in awaited)
-        without_run.append(AbsentTrial(selected[name], reason))
+        reason = _explain_absence(folders.get(name))
+        if reason and _identify_seed(selected[name]) not in measured:
+            without_run.append(AbsentTrial(selected[name], reason))
     missing = {x: naming.describe_trial(known[x]) for x in selected if x not in folders}
     left_out = frozenset(known.keys() - selected.keys())
     return Selection(left_out, tuple(without_run), missing)
+
+
+def _select_runs(
+    requests: Sequence[Request], ended: Collection[str]
+) -> dict[str, TrialInfo]:
+    """Select trials by id; a command without a run only adds its trials as missing."""
+    selected = {x.id: x for x in select_trials(requests)} if requests else {}
+    with_runs = [request for request in requests if request.has_run]
+    if 0 < len(with_runs) < len(requests):
+        selected = {name: x for name, x in selected.items() if name not in ended}
+        selected |= {trial.id: trial for trial in select_trials(with_runs)}
+    return selected
+
+
+def _identify_seed(trial: TrialInfo) -> Hashable:
+    return frozenset(trial.factors.items()), trial.seed
 
 
 def list_withdrawn(folder: Path) -> set[str]:
@@ -122,39 +161,76 @@ def list_withdrawn(folder: Path) -> set[str]:
 
     No trace is read, and a damaged record of commands withdraws nothing.
     """
-    withdrawn: set[str] = set()
-    for is_simulated in False, True:
-        with suppress(TraceError):
-            requests = _read_requests(
-                folder, lambda x: trial_info(x, folder.name), is_simulated=is_simulated
-            )
-            if len(requests) > 1:
-                ids = {x.trial.id for request in requests for x in request.candidates}
-                withdrawn |= ids - {trial.id for trial in select_trials(requests)}
-    return withdrawn
+    return set(_select_recorded(folder).left_out)
 
 
 def read_missing(folder: Path) -> dict[str, str]:
-    """Return the trials of `pending.read` that belong to the latest settings."""
-    listed = pending.read(folder)
-    withdrawn = list_withdrawn(folder) if listed else ()
-    return {name: text for name, text in listed.items() if name not in withdrawn}
+    """Return id -> description of the latest settings' trials without a folder."""
+    selection = _select_recorded(folder)
+    listed = pending.read(folder) | selection.missing
+    return {name: x for name, x in listed.items() if name not in selection.left_out}
+
+
+def _select_recorded(folder: Path) -> Selection:
+    """Select by the latest measurement and simulation, whether or not they have run."""
+    places, listed = TrialLocator(folder), _read_lists(folder)
+    known: set[str] = set()
+    unstarted: dict[str, Trial] = {}
+
+    def describe(trial: Trial) -> Candidate:
+        info, place = trial_info(trial, folder.name), places.of(trial)
+        known.add(info.id)
+        if place.outcome in (TrialOutcome.FINISHED, TrialOutcome.FAILED):
+            progress = Progress.ENDED
+        elif pending.has_started(place.path):
+            progress = Progress.STARTED
+        else:
+            progress = listed.get(info.id, Progress.UNLISTED)
+            unstarted[info.id] = trial
+        return Candidate(info, _locate_plugins(trial), progress)
+
+    selected: set[str] = set()
+    for simulated in False, True:
+        with suppress(TraceError):
+            requests = _read_requests(folder, describe, LATEST, is_simulated=simulated)
+            if requests:
+                selected.update(trial.id for trial in select_trials(requests))
+    missing = {
+        x: naming.describe_trial(unstarted[x]) for x in unstarted if x in selected
+    }
+    return Selection(frozenset(known - selected), (), missing)
+
+
+def _read_lists(folder: Path) -> dict[str, Progress]:
+    """Return the trials that are pending or in a job; none if a list is damaged."""
+    try:
+        listed = dict.fromkeys(pending.read(folder), Progress.PENDING)
+        return listed | dict.fromkeys(
+            pending.read_submitted(folder), Progress.SUBMITTED
+        )
+    except TraceError:
+        return {}
 
 
 def _read_requests(
-    folder: Path, describe: Callable[[Trial], TrialInfo], *, is_simulated: bool
+    folder: Path,
+    describe: Callable[[Trial], Candidate],
+    viewpoint: Viewpoint,
+    *,
+    is_simulated: bool,
 ) -> list[Request]:
-    """Return the recorded commands, with the latest one first."""
+    """Return the recorded commands: that of the viewpoint, and then the latest."""
     requests = []
     for command in reversed(command_record.read(folder)):
-        candidates = [
-            Candidate(describe(trial), _locate_plugins(trial), entry.is_largest_only)
-            for entry in command.configurations
-            for trial in entry.list_trials()
-            if bool(trial.network) == is_simulated
-        ]
-        if candidates:
-            requests.append(Request(candidates, command.settings, command.zipped))
+        trials = [x for x in command.list_trials() if bool(x.network) == is_simulated]
+        if candidates := [describe(trial) for trial in trials]:
+            joins = viewpoint.joins_slowdowns and command.is_call
+            requests.append(
+                Request(candidates, command.settings, command.zipped, joins)
+            )
+    for index, request in enumerate(requests):
+        if viewpoint.own_ids <= {x.trial.id for x in request.candidates}:
+            return [request, *requests[:index], *requests[index + 1 :]]
     return requests
 
 
@@ -162,9 +238,12 @@ def _locate_plugins(trial: Trial) -> dict[str, str]:
     return {digest: source.place for digest, source in trial.sources.items()}
 
 
-def _explain_absence(folder: TrialFolder | None, *, is_pending: bool) -> AbsenceReason:
+def _explain_absence(folder: TrialFolder | None) -> AbsenceReason | None:
+    """Return why a trial has no run; None if its command has chosen to omit it."""
     if folder is None:
-        return "not started" if is_pending else "deleted"
+        return "missing"
+    if folder.outcome == TrialOutcome.OMITTED:
+        return None
     if folder.ready.exists():
         return "unreadable"
     return "failed" if folder.error.exists() else "unfinished"

@@ -7,12 +7,16 @@ algorithms to it, but no other settings, and no code that has been edited since.
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from functools import cached_property
+from itertools import chain
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config import problem_rule
-from dsgd_bench.spec.own_batch import list_replaced_keys
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
+from dsgd_bench.spec.own_batch import REPLACED_KEYS, list_replaced_keys
 
 CELL_KEYS = ("algorithm.", "ranks", "network.allreduce.", labels.RECOVERY_KEY)
 """Prefixes of the settings that belong to an algorithm or a size. A machine profile has
@@ -23,6 +27,7 @@ UNWRITTEN_KEYS = (
     "compute.inputs",
     "measure.target.",
     "network.",
+    "protocol",
     labels.ENV_PREFIX,
     problem_rule.KEYS[0],
 )
@@ -41,6 +46,19 @@ SLOWDOWN_KEYS = ("slowdown.", labels.FAILURES_PREFIX)
 
 PARAMETERS_KEY, LINK_RATE_KEY = "compute.parameters", "slowdown.links.bandwidth"
 
+FORM_SETTINGS = (*REPLACED_KEYS, communication.KEY, DROP_STRAGGLERS, "buckets")
+"""The algorithm settings that the table [forms] may choose anew for each size."""
+
+
+class Progress(IntEnum):
+    """How far a requested trial has come; see `trace.pending` for the two lists."""
+
+    UNLISTED = 0
+    PENDING = 1
+    SUBMITTED = 2
+    STARTED = 3
+    ENDED = 4
+
 
 @dataclass(frozen=True)
 class Candidate:
@@ -52,19 +70,31 @@ class Candidate:
         Its settings, with the nodes that it ran on, if they are known.
     plugins : mapping of str to str
         The file or module of each of its plug-ins, by the hash of the code.
-    is_largest_only : bool
-        Whether its study has such trials only at the largest size.
+    progress : Progress
+        Its state in the results folder.
     """
 
     trial: TrialInfo
     plugins: Mapping[str, str]
-    is_largest_only: bool = False
+    progress: Progress
 
     @property
     def algorithm(self) -> tuple[str, str]:
         """The algorithm's name and file, which all its forms and versions share."""
         name, _, digest = self.trial.algorithm.partition("@")
         return name, self.plugins.get(digest, "")
+
+    @property
+    def row(self) -> str:
+        """The name of the algorithm of which it is a form."""
+        form_of = self.trial.facts.form_of if self.trial.facts else ""
+        return form_of or self.algorithm[0]
+
+    @property
+    def column(self) -> Hashable:
+        """The size and the condition, which it shares with its rivals."""
+        trial = self.trial
+        return trial.ranks, trial.slowdown, trial.factors.get(PARAMETERS_KEY)
 
     @cached_property
     def configuration(self) -> Hashable:
@@ -74,11 +104,17 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Request:
-    """The trials of one command; see `command_record.Command`."""
+    """The trials of one command; see `command_record.Command` and `Viewpoint`."""
 
     candidates: Sequence[Candidate]
     settings: Mapping[str, str] = field(default_factory=dict)
     zipped: tuple[str, ...] = ()
+    joins_slowdowns: bool = False
+
+    @property
+    def has_run(self) -> bool:
+        """Whether any of its trials has ended."""
+        return any(x.progress is Progress.ENDED for x in self.candidates)
 
     def has_same_study(self, other: "Request") -> bool:
         """Return whether both studies are known, and agree in their common tables."""
@@ -110,17 +146,53 @@ def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
             latest = replace(latest, settings={**request.settings, **latest.settings})
         if not request.has_other_placement(latest):
             matching.append(_list_matching(request, latest))
-    largest = max(x.trial.ranks for xs in (latest.candidates, *matching) for x in xs)
 
-    selected = list(latest.candidates)
-    for candidates in matching:
-        kept = [
-            candidate
-            for candidate in _without_other_links(candidates, selected)
-            if candidate.trial.ranks == largest or not candidate.is_largest_only
-        ]
-        selected += _list_additions(_without_edited_code(kept, selected), selected)
+    selected, later = list(latest.candidates), [latest.candidates]
+    for index, candidates in enumerate(matching):
+        kept = _without_dropped(candidates, matching[index + 1 :], later)
+        kept = _without_edited_code(_without_other_links(kept, selected), selected)
+        selected += _list_additions(
+            kept, selected, has_forms="forms" in latest.settings
+        )
+        later.append(candidates)
     return [candidate.trial for candidate in selected]
+
+
+def _without_dropped(
+    candidates: Sequence[Candidate],
+    earlier: Sequence[Sequence[Candidate]],
+    later: Sequence[Sequence[Candidate]],
+) -> list[Candidate]:
+    """Drop the trials of a command that never started, and are not missed.
+
+    A trial is missed while its column has begun or is pending. That ends when one of
+    the `later` commands requests its configuration, or defines the column anew: with
+    every row that this command and the `earlier` ones have started there.
+    """
+    if all(x.progress >= Progress.SUBMITTED for x in candidates):
+        return list(candidates)
+    requested = {x.configuration for command in later for x in command}
+    later_rows = [_list_rows(command) for command in later]
+    started = [x for x in chain(candidates, *earlier) if x.progress >= Progress.STARTED]
+    started_rows = _list_rows(started)
+    kept = []
+    for candidate in candidates:
+        column = candidate.column
+        is_replaced = candidate.configuration in requested or any(
+            rows[column] and rows[column] >= started_rows[column] for rows in later_rows
+        )
+        is_awaited = started_rows[column] or candidate.progress is Progress.PENDING
+        if candidate.progress >= Progress.SUBMITTED or (is_awaited and not is_replaced):
+            kept.append(candidate)
+    return kept
+
+
+def _list_rows(candidates: Sequence[Candidate]) -> defaultdict[Hashable, set[str]]:
+    """Return the rows of each column."""
+    rows = defaultdict(set)
+    for candidate in candidates:
+        rows[candidate.column].add(candidate.row)
+    return rows
 
 
 def _list_matching(request: Request, latest: Request) -> list[Candidate]:
@@ -132,6 +204,8 @@ def _list_matching(request: Request, latest: Request) -> list[Candidate]:
     elif not request.settings:
         # Without any record, an added slowdown looks like a corrected one.
         ignored += SCALED_KEYS if latest.settings else SCALED_KEYS + SLOWDOWN_KEYS
+    if request.joins_slowdowns and latest.joins_slowdowns:
+        ignored += SLOWDOWN_KEYS
 
     def describe(trial: TrialInfo, own_keys: tuple[str, ...]) -> Hashable:
         return frozenset(
@@ -161,11 +235,21 @@ def _without_other_links(
     kept = []
     for candidate in candidates:
         trial = candidate.trial
-        rates = {x.trial.factors[LINK_RATE_KEY] for x in by_size[trial.ranks]}
+        successors = _list_successors(candidate, by_size[trial.ranks])
+        rates = {x.trial.factors[LINK_RATE_KEY] for x in successors}
         has_other_rate = rates and trial.factors[LINK_RATE_KEY] not in rates
         if not (trial.factors.get(PARAMETERS_KEY) and has_other_rate):
             kept.append(candidate)
     return kept
+
+
+def _list_successors(
+    candidate: Candidate, later: Sequence[Candidate]
+) -> list[Candidate]:
+    """Return the trials that may replace one: a result gives way only to a result."""
+    if candidate.progress is Progress.ENDED:
+        return [x for x in later if x.progress is Progress.ENDED]
+    return list(later)
 
 
 def _without_edited_code(
@@ -185,38 +269,52 @@ def _without_edited_code(
 
 
 def _list_additions(
-    candidates: Sequence[Candidate], selected: Sequence[Candidate]
+    candidates: Sequence[Candidate], selected: Sequence[Candidate], *, has_forms: bool
 ) -> list[Candidate]:
     """Return the trials of an earlier command that add a seed, size or algorithm."""
     by_algorithm = _group(selected, lambda x: x.algorithm)
     by_configuration = _group(selected, lambda x: x.configuration)
     additions = []
     for algorithm, earlier in _group(candidates, lambda x: x.algorithm).items():
-        is_revised = _is_revised(earlier, by_algorithm[algorithm])
+        is_revised = _is_revised(earlier, by_algorithm[algorithm], has_forms=has_forms)
         for candidate in earlier:
             runs = by_configuration[candidate.configuration]
-            seeds = {run.trial.seed for run in runs}
-            if candidate.trial.seed not in seeds and (seeds or not is_revised):
+            seeds = {run.trial.seed for run in _list_successors(candidate, runs)}
+            if candidate.trial.seed not in seeds and (runs or not is_revised):
                 additions.append(candidate)
     return additions
 
 
-def _is_revised(earlier: Sequence[Candidate], later: Sequence[Candidate]) -> bool:
+def _is_revised(
+    earlier: Sequence[Candidate], later: Sequence[Candidate], *, has_forms: bool
+) -> bool:
     """Return whether later commands have changed the settings of one algorithm."""
-    before, after = _list_variants(earlier), _list_variants(later)
+    before, after = (_list_variants(x, has_forms=has_forms) for x in (earlier, later))
     # A command that has only more variants, or only fewer, has changed none.
     return any(before[key] - after[key] and after[key] - before[key] for key in before)
 
 
-def _list_variants(candidates: Sequence[Candidate]) -> dict[Hashable, set[Hashable]]:
-    """Return the configurations of each cell, and the forms that all sizes share."""
+def _list_variants(
+    candidates: Sequence[Candidate], *, has_forms: bool
+) -> dict[Hashable, set[Hashable]]:
+    """Return the configurations of each cell, and the settings that all sizes share."""
     variants: dict[Hashable, set[Hashable]] = defaultdict(set)
     for candidate in candidates:
         trial = candidate.trial
-        variants[trial.ranks, trial.slowdown].add(candidate.configuration)
-        if trial.ranks > 1 and not candidate.is_largest_only:
-            variants["forms"].add(trial.label)
+        variants[candidate.column].add(candidate.configuration)
+        if trial.ranks > 1:
+            variants["shared"].add(_omit_form(trial) if has_forms else trial.label)
     return variants
+
+
+def _omit_form(trial: TrialInfo) -> Hashable:
+    """Return the algorithm's settings that all its forms share."""
+    return frozenset(
+        (key, value)
+        for key, value in trial.fixed_factors.items()
+        if key.startswith("algorithm.")
+        and key.removeprefix("algorithm.") not in FORM_SETTINGS
+    )
 
 
 def _group(

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from dsgd_bench.analysis.selection.folder import list_withdrawn
+from dsgd_bench.analysis.selection.folder import list_withdrawn, read_missing
 from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
@@ -382,7 +382,7 @@ def _index_stored_trials(
     folder: Path, job_records: dict[Path, records.JobRecord]
 ) -> TrialIndex:
     """Return all trials in a results folder that were requested or started."""
-    descriptions = pending.read(folder)
+    descriptions = pending.read(folder) | read_missing(folder)
     for path in job_records:
         descriptions |= records.read_job_trials(path)
     index = {

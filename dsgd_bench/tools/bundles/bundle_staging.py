@@ -96,7 +96,9 @@ class StagingFolder:
             }
             if entries:
                 published.append(
-                    command_record.Command(entries, settings, command.zipped)
+                    command_record.Command(
+                        entries, settings, command.zipped, is_call=command.is_call
+                    )
                 )
         if published:
             target.mkdir(parents=True, exist_ok=True)

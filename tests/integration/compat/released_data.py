@@ -91,7 +91,10 @@ OTHER_FORMATS = {
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },
-    "record of commands": {1: ("commands-1", "results/corrected/commands.json")},
+    "record of commands": {
+        1: ("commands-1", "results/corrected/commands.json"),
+        2: ("commands-2", "results/corrected/commands.json"),
+    },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),
         2: ("data-records-2", "results/images/images.json"),

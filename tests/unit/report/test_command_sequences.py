@@ -9,6 +9,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch
+from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report import read_report
 from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures import registry
@@ -133,6 +134,41 @@ def test_only_a_selected_trial_makes_the_report_incomplete():
     report = read_report(FOLDER)
     assert report.studies[0].selected.missing == (current,)
     assert " FAIL " in report.status().sentinel()
+
+
+@pytest.mark.parametrize("fault", ["crash", "damage"])
+def test_only_a_selected_trial_fails_the_result_line(fault):
+    earlier = TrialFolder(FOLDER / min(simulate({"optimizer.lr": 0.2}).traces))
+    earlier.trace.write_bytes(b"damaged")
+    if fault == "crash":
+        earlier.ready.unlink()
+        earlier.fail("a mistake in a plug-in")
+    assert " FAIL " in read_report(FOLDER).status().sentinel()
+    simulate({})
+    assert " OK " in read_report(FOLDER).status().sentinel()
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+def test_a_program_that_loops_over_slowdowns_gets_all_of_them():
+    simulate({"compute.seconds": 0.01})
+    each = [simulate({"slowdown.factor": x}).verdicts[0].seconds for x in (1, 2, 10)]
+    results = db.load(FOLDER)
+    assert [verdict.seconds for verdict in results.verdicts] == each
+    assert results.figures["straggler"].figure.axes
+    assert len(results.report.studies[0].selected.verdicts) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_figures")
+def test_a_slowdown_that_a_command_corrects_has_no_verdict_but_its_figure():
+    for factor in 1, 2, 10:
+        dispatch.main(
+            ["simulate", "tiny.toml", "-j1", f"--set=slowdown.factor={factor}"]
+        )
+    results = db.load(FOLDER)
+    assert [x.configs[0].trial.slow_factor for x in results.verdicts] == [10]
+    assert "straggler" in results.figures
 
 
 def test_no_file_of_a_key_figure_keeps_earlier_results(monkeypatch):

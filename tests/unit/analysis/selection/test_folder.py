@@ -9,6 +9,7 @@ from msgspec import structs
 from dsgd_bench import config
 from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
 from dsgd_bench.analysis.selection.folder import (
+    read_missing,
     select_in_folder,
     separate_repeated_seeds,
 )
@@ -46,10 +47,12 @@ def list_ids(study):
     return set(map(trial_id, study.trials))
 
 
-def start(study, line=""):
+def start(study, line="", without=()):
     """Record a command, give its trials their job files, and return their ids."""
     with pending.recorded(study, Path(), line=line):
         for trial in study.trials:
+            if trial.algorithm.kind in without:
+                continue
             folder = TrialFolder(FOLDER / trial_id(trial))
             folder.path.mkdir(exist_ok=True)
             Job(study.name, trial, Machine()).write(folder.job)
@@ -100,9 +103,8 @@ def test_another_setting_starts_another_answer(change, ranks):
     ],
 )
 def test_parts_of_the_shipped_sweep_join_despite_their_own_settings(commands):
-    for changes in commands:
-        start(read(changes, "sweep"))
-    assert select() == list_ids(read(["study.ranks=4,16"], "sweep"))
+    first, second = (start(read(changes, "sweep")) for changes in commands)
+    assert select() == first | second
 
 
 @pytest.mark.slow
@@ -190,6 +192,73 @@ def test_the_earlier_answer_stands_until_the_latest_settings_have_a_run():
     assert select() == earlier
 
 
+@pytest.mark.parametrize(
+    "change", ["study.nodes=1", "study.nodes=4", "algorithm.graph=ring"]
+)
+def test_a_command_without_a_run_removes_no_result(change):
+    common = "algorithm.kind=adpsgd"
+    earlier = start(read([common]))
+    pending.record(read([common, change]), Path(), is_part=True)
+    assert select() == earlier
+    assert start(read([common, "study.ranks=3"])) | earlier == select()
+
+
+@pytest.mark.parametrize(
+    ("change", "is_missed"),
+    [
+        ("study.ranks=3", True),
+        ("algorithm.kind=dasgd", True),
+        ("algorithm.kind=adpsgd", True),
+        ("algorithm.kind=allreduce,adpsgd", False),
+        ("optimizer.lr=0.5", False),
+    ],
+)
+def test_a_rival_stays_missing_until_its_column_is_defined_anew(change, is_missed):
+    start(read(["algorithm.kind=allreduce,adpsgd,sgp"]), without=["sgp"])
+    start(read([change]))
+    rival = list_ids(read(["algorithm.kind=sgp"]))
+    assert read_missing(FOLDER).keys() == (rival if is_missed else set())
+
+
+def test_a_folder_without_a_record_keeps_its_missing_rival():
+    start(read(), without=["allreduce"])
+    (FOLDER / command_record.RECORD_FILE).unlink()
+    start(read(["study.ranks=3"]))
+    assert read_missing(FOLDER).keys() == list_ids(read(["algorithm.kind=allreduce"]))
+
+
+def test_repeats_that_are_no_longer_requested_are_not_missing():
+    start(read())
+    pending.record(read(["study.repeats=9"]), Path(), is_part=True)
+    pending.record(read(), Path(), is_part=True)
+    assert not read_missing(FOLDER)
+
+
+def read_forms(ranks, accumulations):
+    """Return a study with large messages, restricted to some forms of each row."""
+    forms = ["forms.accumulation=[1, 2]", "compute.parameters=2560000"]
+    study = read([*forms, f"study.ranks={ranks}"])
+    chosen = [x for x in study.trials if x.compute.accumulation in accumulations]
+    return structs.replace(study, trials=tuple(chosen))
+
+
+def test_commands_may_choose_other_forms_for_each_size():
+    pending.record(read_forms(2, [1, 2]), Path(), is_part=True)
+    small, large = start(read_forms(2, [1])), start(read_forms(4, [2]))
+    assert all([small, large])
+    assert select() == small | large
+    assert not read_missing(FOLDER)
+
+
+def test_an_omitted_form_is_no_missing_rival():
+    failed, *skipped = start(read_forms(2, [1, 2]))
+    TrialFolder(FOLDER / failed).fail("out of memory")
+    for name in skipped:
+        TrialFolder(FOLDER / name).omit("another form is faster")
+    (collected,) = collect(FOLDER)
+    assert [trial.id for trial, _ in collected.absent] == [failed]
+
+
 def test_every_requested_trial_without_a_run_has_its_reason():
     failed, unreadable, unfinished, deleted = start(read(["study.repeats=2"]))
     queued = read(["algorithm.kind=sgp"])
@@ -202,8 +271,8 @@ def test_every_requested_trial_without_a_run_has_its_reason():
         failed: "failed",
         unreadable: "unreadable",
         unfinished: "unfinished",
-        deleted: "deleted",
-        trial_id(queued.trials[0]): "not started",
+        deleted: "missing",
+        trial_id(queued.trials[0]): "missing",
     }
 
 

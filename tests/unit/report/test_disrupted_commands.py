@@ -1,0 +1,175 @@
+"""Random sequences of commands that are interrupted, rejected or overtaken."""
+
+import json
+import random
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from msgspec import structs
+
+import dsgd_bench as db
+from dsgd_bench.cli import dispatch, study_outcome
+from dsgd_bench.config import networks
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.report import read_report
+from dsgd_bench.study import simulation
+from dsgd_bench.study.submission.status import read_status
+from dsgd_bench.trace import command_record, pending
+
+STUDY = """\
+study = { ranks = 3, budget = { steps = 8 }, reference_ranks = 2 }
+problem = { kind = "quadratic", dimension = 6 }
+optimizer = { lr = 0.1 }
+compute = { mode = "emulated", seconds = 0.002 }
+measure = { target = { loss = 1.7 }, snapshots = 4 }
+slowdown = { kind = "constant", ranks = [0], factor = [2, 4] }
+algorithm = { kind = "allreduce" }
+exclude = [{ when = { slowdown.factor = 4 }, keep_largest = true, reason = "long" }]
+"""
+
+FOLDER = Path("results/tiny")
+KINDS = ("allreduce", "adpsgd", "sgp")
+SIMULATE_STUDY = simulation.simulate_study
+
+SEEDS = [
+    *(pytest.param(x, marks=[pytest.mark.slow, pytest.mark.ci]) for x in range(2)),
+    *(pytest.param(x, marks=pytest.mark.slow) for x in range(2, 10)),
+]
+
+
+@pytest.fixture(autouse=True)
+def study_file(tmp_path, monkeypatch, no_figures):
+    monkeypatch.chdir(tmp_path)
+    Path("tiny.toml").write_text(STUDY)
+
+
+@dataclass(frozen=True)
+class Command:
+    """A command on one size; another gradient time stands for other settings."""
+
+    ranks: int = 3
+    seconds: float = 0.002
+    kinds: tuple[str, ...] = KINDS
+
+    @property
+    def changes(self):
+        return [
+            f"study.ranks={self.ranks}",
+            f"compute.seconds={self.seconds}",
+            f"algorithm.kind={','.join(self.kinds)}",
+        ]
+
+    @property
+    def study(self):
+        study = db.read_study("tiny.toml", self.changes)
+        return networks.with_simulated_network(study, None, None)
+
+    @property
+    def ids(self):
+        return set(map(trial_id, self.study.trials))
+
+    def run(self, *options, simulate=SIMULATE_STUDY):
+        words = ["simulate", "tiny.toml", "-j1", *(f"--set={x}" for x in self.changes)]
+        with mock.patch.object(simulation, "simulate_study", simulate):
+            return dispatch.main([*words, *options])
+
+    def interrupt(self, is_reached):
+        """Press Ctrl-C once the trials for which `is_reached` holds have finished."""
+
+        def simulate(study, *arguments):
+            if reached := tuple(filter(is_reached, study.trials)):
+                SIMULATE_STUDY(structs.replace(study, trials=reached), *arguments)
+            raise KeyboardInterrupt
+
+        with suppress(KeyboardInterrupt):
+            self.run(simulate=simulate)
+
+    def overlap(self, later, *options):
+        """Let a later command start and end during the first round of this one."""
+        waiting = [later]
+
+        def simulate(*arguments):
+            if waiting:
+                waiting.pop().run()
+            return SIMULATE_STUDY(*arguments)
+
+        self.run(*options, simulate=simulate)
+
+    def reject(self):
+        """Leave what a rejected ``submit --nodes`` does, but for simulated trials."""
+        pending.record(self.study, FOLDER.parent, is_part=True)
+
+
+def read_entries():
+    return json.loads((FOLDER / command_record.RECORD_FILE).read_text())["commands"]
+
+
+def check_answer(history):
+    """Check a folder against its commands, in the order in which they started."""
+    report = read_report(FOLDER)
+    (study,) = report.studies
+    finished = {run.trial.id: run.trial for run in study.rows}
+    seconds = [x.seconds for x in history if x.ids & finished.keys()][-1]
+    current = [x for x in finished.values() if x.factors["compute.seconds"] == seconds]
+    assert {run.trial.id for run in study.selected.rows} == {x.id for x in current}
+
+    for verdict in study.selected.verdicts:
+        ranks = verdict.configs[0].trial.ranks
+        shown = {config.trial.algorithm for config in verdict.configs}
+        commands = [x for x in history if (x.ranks, x.seconds) == (ranks, seconds)]
+        # One command alone may define a column, and then has no other rivals.
+        is_whole = any(set(command.kinds) == shown for command in commands)
+        if not is_whole and any(set(command.kinds) - shown for command in commands):
+            assert any("missing" in doubt for doubt in verdict.doubts)
+            assert " FAIL " in report.status().sentinel()
+        if shown == set(KINDS):
+            assert not verdict.doubts
+    if history[-1].seconds == seconds:
+        counts = read_status(FOLDER).counts
+        assert counts.get("missing", 0) == len(study.selected.missing)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed):
+    rng = random.Random(seed)
+
+    def draw():
+        seconds = rng.choice([0.002, 0.002, 0.01])
+        kinds = rng.choice([KINDS, KINDS, KINDS[:2], KINDS[2:]])
+        history.append(Command(rng.choice([2, 3, 4]), seconds, kinds))
+        return history[-1]
+
+    events = [
+        lambda: draw().run(),
+        lambda: draw().interrupt(lambda _: rng.random() < 0.5),
+        lambda: draw().reject(),
+        lambda: draw().overlap(draw()),
+        lambda: draw().overlap(draw(), "--until-significant=2"),
+    ]
+    history = [Command()]
+    history[0].interrupt(lambda trial: trial.algorithm.kind != "sgp")
+    for event in rng.sample(events, len(events)):
+        entries = read_entries()
+        event()
+        assert read_entries()[: len(entries)] == entries
+        check_answer(history)
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+@pytest.mark.parametrize("options", [[], ["--until-significant=2"]], ids=str)
+def test_an_overtaken_command_prints_its_own_answer(options, capsys):
+    first, later = (Command(2, seconds, KINDS[:2]) for seconds in (0.002, 0.01))
+    first.overlap(later, *options)
+    printed = capsys.readouterr().out
+    assert printed.count(study_outcome.OVERTAKEN_NOTE) == 1
+    assert any(entry["is_round"] for entry in read_entries()) == bool(options)
+    (summary,) = json.loads((FOLDER / "summary.json").read_text())["studies"]
+    assert first.ids <= set(summary["left_out"])
+    assert later.ids.isdisjoint(summary["left_out"])
+
+    first.run()
+    assert "\n".join(read_report(FOLDER).format_body(100, is_full=False)) in printed
