@@ -114,7 +114,7 @@ def run(
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
     with (
-        pending.recorded(resolved, Path(results)),
+        pending.recorded(resolved, Path(results), is_call=True),
         show_study_progress(silent=not progress) as display,
     ):
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)

@@ -1,15 +1,17 @@
 """The options ``--rerun-legacy`` and ``--rerun-disturbed``."""
 
 import argparse
-import os
 import shlex
+from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd_bench.batch import slurm
 from dsgd_bench.host import environment
 
 if TYPE_CHECKING:
-    from dsgd_bench.spec.trial import Study
+    from dsgd_bench.batch.groups import Submission
+    from dsgd_bench.spec.machine import Machine
+    from dsgd_bench.spec.trial import Study, Trial
 
 
 def add_rerun_legacy_option(command: argparse.ArgumentParser) -> None:
@@ -35,9 +37,43 @@ def add_rerun_disturbed_option(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--rerun-disturbed",
         action="store_true",
-        help="run finished trials again if their ranks lost CPU time to causes outside "
-        "the job; the old results are moved aside",
+        help="run only the finished trials whose ranks lost CPU time to causes outside "
+        "the job, on as many nodes as before; the old results are moved aside",
     )
+
+
+def select_for_run(
+    study: "Study", machine: "Machine", results: Path, rank_nodes: Sequence[str] = ()
+) -> "Study":
+    """Call `select_repeatable` for new ranks, or for an MPI job with these nodes."""
+    from dsgd_bench.study import allocation
+    from dsgd_bench.study.reuse.disturbed_trials import Placement, select_repeatable
+
+    def place(trial: "Trial") -> Placement:
+        if rank_nodes:
+            ranks = allocation.select_ranks(trial, rank_nodes)
+            return Placement.of(rank_nodes[rank] for rank in ranks)
+        nodes = allocation.count_launched_nodes(trial, machine)
+        return Placement(nodes, launcher=machine.launcher)
+
+    return select_repeatable(study, results, place)
+
+
+def select_for_submit(study: "Study", submission: "Submission") -> "Study":
+    """Call `select_repeatable` for the jobs of a submission."""
+    from dsgd_bench.batch.groups import TrialGroup
+    from dsgd_bench.study.reuse.disturbed_trials import Placement, select_repeatable
+
+    if submission.machine.slurm is None:  # a local queue allocates no nodes
+        return select_for_run(study, submission.machine, submission.results)
+
+    def place(trial: "Trial") -> Placement:
+        job = TrialGroup(
+            (trial,), seconds=None, batch=submission.batch, cores_per_rank=1
+        )
+        return Placement(job.nodes)
+
+    return select_repeatable(study, submission.results, place)
 
 
 def set_aside_disturbed(study: "Study", arguments: argparse.Namespace) -> None:
@@ -49,13 +85,12 @@ def set_aside_disturbed(study: "Study", arguments: argparse.Namespace) -> None:
 
 
 def format_command_line(arguments: argparse.Namespace) -> str:
-    """Return the command as typed, to which a report can add ``--rerun-disturbed``."""
+    """Return the command as typed, to which a report can add ``--rerun-disturbed``.
+
+    It is empty inside an MPI job, because the launcher and its options are unknown.
+    """
+    if environment.is_rank():
+        return ""
     omitted = ("--rerun-disturbed", "--failed")
-    words = [
-        "dsgd-bench",
-        *(word for word in arguments.command_words if word not in omitted),
-    ]
-    if environment.is_rank() and (ranks := environment.launcher_world_size()):
-        is_srun = os.environ.get(slurm.VARIABLES.tasks) == str(ranks)
-        words = ["srun" if is_srun else "mpiexec", "-n", str(ranks), *words]
-    return shlex.join(words)
+    words = [word for word in arguments.command_words if word not in omitted]
+    return shlex.join(["dsgd-bench", *words])

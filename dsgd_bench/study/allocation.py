@@ -6,6 +6,7 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Sequence
+from itertools import accumulate
 from pathlib import Path
 
 from dsgd_bench.batch import job_env
@@ -29,6 +30,10 @@ SRUN_LAYOUT_OPTIONS = (
     "--nodefile", "-F",
 )  # fmt: skip
 """Prefixes of further options with which ``srun`` is told where its tasks go."""
+
+HOST_OPTIONS = ("-host", "--host", "-H", "-f", "-machinefile", "--machinefile")
+HOST_VARIABLES = ("HYDRA_HOST_FILE", "PBS_NODEFILE", "LSB_HOSTS", "PE_HOSTFILE")
+"""Prefixes of the options, and the variables, from which ``mpiexec`` takes hosts."""
 
 _TASK_COUNT = re.compile(r"([1-9][0-9]{0,5})(?:\(x([1-9][0-9]{0,5})\))?")
 """An item of Slurm's list of tasks per node, such as "4" or "4(x16)"."""
@@ -194,6 +199,24 @@ def _srun_options(trial: Trial, machine: Machine) -> list[str]:
             options.append(f"--distribution=plane={per_node}")  # splits no worker
         return options
     return []
+
+
+def count_launched_nodes(trial: Trial, machine: Machine) -> int | None:
+    """Return the nodes that a launch gives a trial; None if the launcher decides."""
+    program, *options = machine.launcher
+    name = Path(program).name
+    layout = (*PLACEMENT_OPTIONS, *SRUN_LAYOUT_OPTIONS, *HOST_OPTIONS)
+    has_layout = any(option.startswith(layout) for option in options)
+    is_wrapper = not name.startswith(("srun", "mpiexec", "mpirun"))
+    if is_wrapper or has_layout or any(map(os.environ.get, HOST_VARIABLES)):
+        return None
+    sizes = batch_allocation(machine)
+    if trial.nodes and (sizes or name == "srun"):
+        return trial.nodes
+    for count, capacity in enumerate(accumulate(sizes), start=1):
+        if capacity >= trial.mpi_ranks:
+            return count
+    return len(sizes) or 1
 
 
 def select_ranks(trial: Trial, rank_nodes: Sequence[str]) -> list[int]:

@@ -233,19 +233,18 @@ def _hash_settings(study: Study) -> dict[str, str]:
 
 
 def list_lines(folder: Path, ids: Collection[str]) -> list[str]:
-    """Return the command lines that have requested measured trials; none if unknown.
-
-    The latest command is always the last, so that repeating them keeps the selection.
-    """
+    """Return the command lines that have requested these trials; none if unknown."""
     remaining, lines = set(ids), list[str]()
     with suppress(TraceError):
         for command in reversed(read(folder)):
             requested = command.list_ids()
-            if not command.is_simulated and (remaining & requested or not lines):
+            if remaining & requested:
                 lines.append(command.line)
                 remaining -= requested
     # A line that occurs twice has read two versions of its study file.
-    is_repeatable = all(lines) and len(set(lines)) == len(lines)
+    is_repeatable = len(set(lines)) == len(lines)
+    # Format 1 has guessed launchers, which lack the options that place the ranks.
+    is_repeatable &= all(line.startswith("dsgd-bench ") for line in lines)
     return lines[::-1] if is_repeatable and not remaining else []
 
 

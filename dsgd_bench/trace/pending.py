@@ -139,10 +139,17 @@ def recorded(
 ) -> Iterator[None]:
     """Call `record` for a study that runs in the block; a whole run leaves no list."""
     record(study, results, is_part=is_part, line=line, is_call=is_call)
+    with pruned(results / study.name):
+        yield
+
+
+@contextmanager
+def pruned(folder: Path) -> Iterator[None]:
+    """Remove the trials that start in the block from the folder's list."""
     try:
         yield
     finally:
-        update_list(results / study.name)
+        update_list(folder)
 
 
 def read(folder: Path) -> dict[str, str]:

@@ -25,6 +25,7 @@ from dsgd_bench.cli.rerun_option import (
     add_rerun_disturbed_option,
     add_rerun_legacy_option,
     format_command_line,
+    select_for_run,
     set_aside_disturbed,
     set_aside_legacy,
 )
@@ -136,6 +137,8 @@ def execute(arguments: argparse.Namespace) -> int:
     _note_mismatch(study, arguments, allocation.requested_tasks())
     print_data_assumptions(study)
     study = adoption.adopt(study, arguments.results)
+    if arguments.rerun_disturbed:
+        study = select_for_run(study, machine, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
         set_aside_legacy(study, arguments)
@@ -170,11 +173,13 @@ def _record_pending(
     """Record the trials that are to run, unless ``submit`` has listed them."""
     from dsgd_bench.config import nodes
     from dsgd_bench.study.ranks import stopping
-    from dsgd_bench.trace import pending
+    from dsgd_bench.trace import command_record, pending
 
     if arguments.trials and not study.tables:  # a job's snapshot
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
+    if arguments.rerun_disturbed and not command_record.adds_repeats(study):
+        return pending.pruned(arguments.results / study.name)
     if arguments.trials:
         pending.record_command(study, arguments.results, is_subset=True)
         return nullcontext()
@@ -239,6 +244,8 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
     try:
         study, machine = _read_inputs_in_job(arguments, fabric)
         study = _adopt_earlier_results(study, arguments.results, fabric)
+        if arguments.rerun_disturbed:
+            study = _select_disturbed(study, machine, arguments.results, fabric)
 
         def run_all(study: "Study") -> "StudyOutcome":
             _set_aside_in_job(study, arguments, fabric)
@@ -301,6 +308,19 @@ def _adopt_earlier_results(
                 study = adoption.adopt(study, results)
             study = fabric.gather(None if fabric.rank else study)[0]
     return study
+
+
+def _select_disturbed(
+    study: "Study", machine: Machine, results: Path, fabric: "MpiFabric"
+) -> "Study":
+    """Call `select_for_run` on rank 0 and broadcast the study. Collective."""
+    from dsgd_bench.study.ranks import rank_process
+
+    rank_nodes = fabric.nodes()
+    with rank_process.heartbeat_only_watchdog(fabric):
+        if fabric.rank == 0:
+            study = select_for_run(study, machine, results, rank_nodes)
+        return cast("Study", fabric.gather(None if fabric.rank else study)[0])
 
 
 def _set_aside_in_job(

@@ -23,6 +23,7 @@ from dsgd_bench.cli.rerun_option import (
     add_rerun_disturbed_option,
     add_rerun_legacy_option,
     format_command_line,
+    select_for_submit,
 )
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
@@ -96,12 +97,14 @@ def execute(arguments: argparse.Namespace) -> int:
         submission = _read_submission(arguments, warn=False)
     machine, results = submission.machine, submission.results
     study = adoption.adopt(submission.study, results, record=not arguments.dry_run)
+    if arguments.rerun_disturbed:
+        study = select_for_submit(study, submission)
     submission = replace(submission, study=study)
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     _warn_about_shadowed_mpi(machine)
     _warn_about_unrequested_gpus(submission)
     _warn_about_missing_cupy(submission)
-    if not arguments.dry_run:
+    if not (arguments.dry_run or arguments.rerun_disturbed):
         line = format_command_line(arguments)
         pending.record(study, results, is_part=bool(arguments.nodes), line=line)
     action = print_dry_run if arguments.dry_run else submit_jobs

@@ -18,11 +18,12 @@ def set_lost_time(trace, fraction):
         file["steal"][...] = fraction
 
 
-@pytest.mark.parametrize("launcher", ["", "mpiexec -n 2 "])
-def test_the_printed_command_repeats_only_the_disturbed_trial(dsgd_bench, launcher):
-    run = partial(dsgd_bench.in_job, 2) if launcher else dsgd_bench
+@pytest.mark.parametrize("in_job", [False, True])
+def test_the_printed_command_repeats_only_the_disturbed_trial(dsgd_bench, in_job):
+    run = partial(dsgd_bench.in_job, 2) if in_job else dsgd_bench
     study = dsgd_bench.study(text=small_study("allreduce", budget="steps = 4"))
-    assert run("run", study, "--set", "study.repeats = 2").returncode == 0
+    words = "run", study, "--set", "study.repeats = 2"
+    assert run(*words).returncode == 0
     folder = dsgd_bench.folder / "results" / study.stem
     quiet, disturbed = folder.glob("*/trace.h5")
     set_lost_time(quiet, 0.0)
@@ -32,7 +33,11 @@ def test_the_printed_command_repeats_only_the_disturbed_trial(dsgd_bench, launch
     report = dsgd_bench("report", folder, COLUMNS="80").stdout
     assert "disturbed in 1 of 2 runs" in report
     (line,) = [x.strip() for x in report.splitlines() if "--rerun-disturbed" in x]
-    again = run(*shlex.split(line.removeprefix(f"{launcher}dsgd-bench ")))
+    if in_job:
+        assert "dsgd-bench" not in line
+        again = run(*words, "--rerun-disturbed")
+    else:
+        again = run(*shlex.split(line.removeprefix("dsgd-bench ")))
     assert again.returncode == 0, again.stderr
     assert quiet.read_bytes() == before[quiet]
     assert disturbed.read_bytes() != before[disturbed]

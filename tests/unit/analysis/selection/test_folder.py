@@ -276,12 +276,12 @@ def test_every_requested_trial_without_a_run_has_its_reason():
     }
 
 
-def test_the_commands_that_repeat_trials_end_with_the_latest():
-    small = start(read(), "small")
-    start(read(["study.ranks=3"]), "medium")
-    large = start(read(["study.ranks=4"]), "large")
-    assert command_record.list_lines(FOLDER, large) == ["large"]
-    assert command_record.list_lines(FOLDER, small) == ["small", "large"]
+def test_only_the_commands_of_trials_are_quoted_to_repeat_them():
+    small = start(read(), "dsgd-bench run small")
+    launched = start(read(["study.ranks=3"]), "srun -n 3 dsgd-bench run medium")
+    pending.record(read(["study.ranks=4"]), Path(), line="dsgd-bench submit rejected")
+    assert command_record.list_lines(FOLDER, small) == ["dsgd-bench run small"]
+    assert command_record.list_lines(FOLDER, launched) == []
     assert command_record.list_lines(FOLDER, ["unknown"]) == []
 
 
