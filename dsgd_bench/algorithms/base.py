@@ -31,7 +31,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench import graphs
 from dsgd_bench.algorithms.facts import Facts, Setup
-from dsgd_bench.arrays import Array, SgdRule
+from dsgd_bench.arrays import Array, SgdRule, on_gpu
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
@@ -334,7 +334,27 @@ class Algorithm(Facts):
                 own.pop(key, None)
         if (dtype := self.wire_dtype(settings)) and worker.size > 1:
             return self._steps_in(dtype, x, worker, own)
-        return self.steps(x, worker, **own)
+        return self._start_checked(x, worker, own)
+
+    def _start_checked(
+        self, x: Array, worker: Worker, settings: Mapping[str, Any]
+    ) -> Steps:
+        """Return the generator, with a check of any all-reduces of its gradients."""
+        averages_gradients = self.balances or self.all_reduced == self.models_sent == 1
+        if averages_gradients and not (self.is_plugin or on_gpu(x)):
+            sample = worker.fabric.ledger.checked_elements
+            if sample is not None:
+                return self._checked_steps(sample, x, worker, settings)
+        return self.steps(x, worker, **settings)
+
+    def _checked_steps(
+        self, sample: slice, x: Array, worker: Worker, settings: Mapping[str, Any]
+    ) -> Steps:
+        from dsgd_bench.exchanges.integrity.all_reduce import CheckedAllReduceFabric
+
+        with CheckedAllReduceFabric(worker.fabric, sample, x) as fabric:
+            checking = cast(Worker, _WorkerOnFabric(worker, fabric))
+            yield from self.steps(x, checking, **settings)
 
     def _steps_in(
         self, dtype: str, x: Array, worker: Worker, settings: Mapping[str, Any]
@@ -343,7 +363,7 @@ class Algorithm(Facts):
 
         with SixteenBitFabric(worker.fabric, dtype, x) as fabric:
             rounding = cast(Worker, _WorkerOnFabric(worker, fabric))
-            yield from self.steps(x, rounding, **settings)
+            yield from self._start_checked(x, rounding, settings)
 
     def wire_dtype(self, settings: Mapping[str, Any]) -> str:
         """Return the 16-bit format that `settings` select; empty if there is none."""

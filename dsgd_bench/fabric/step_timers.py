@@ -195,6 +195,8 @@ class StepTimers(StepValues):
     on_overflow : callable
         Called after a vector has overflowed in float16. A training loop raises an error
         here, whereas a trial goes on and is reported as diverged.
+    checked_elements : slice or None
+        The elements of a model whose transfers `exchanges.integrity` checks, if any.
     counts : Counter
         Other events by name, such as lock retries and torn reads.
     exchanges : Counter
@@ -232,6 +234,7 @@ class StepTimers(StepValues):
         self.staging: StagingTimer | None = None
         self.coded: Callable[[str, int, int], None] | None = None
         self.on_overflow: Callable[[], None] = lambda: None
+        self.checked_elements: slice | None = None
         self._original_ranks: Sequence[int] = range(sys.maxsize)
         self._longest_wait = 0.0
         self._staged_at_open = self._staged_at_step = 0.0
@@ -323,6 +326,12 @@ class StepTimers(StepValues):
             "link_bytes_in": after[1] - before[1],
             "energy": self.energy() - self._energy_before,
         }
+
+    def record_transfer_check(self, *, is_intact: bool) -> None:
+        """Record the result of an exchange's integrity check."""
+        self.counts["transfer_checks"] += 1
+        if not is_intact:
+            self.counts["transfer_failures"] += 1
 
     def exchanged(self, nbytes: int, neighbor: int) -> None:
         """Record a pairwise average with `neighbor`: `nbytes` in each direction."""

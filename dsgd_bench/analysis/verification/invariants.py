@@ -415,6 +415,20 @@ def _check_bytes(context: _CheckContext) -> Iterator[CheckResult]:
         )
 
 
+def _check_transfers(context: _CheckContext) -> Iterator[CheckResult]:
+    """Report the checks of `exchanges.integrity`, which also hold after divergence."""
+    if context.trace.counts.get("transfer_checks"):
+        is_intact = not context.trace.counts.get("transfer_failures")
+        yield CheckResult(
+            "transferred data",
+            is_intact,
+            "intact" if is_intact else "stale or lost values",
+            "intact",
+            "ranks receive what others send, unless MPI or the network corrupts it; "
+            "'dsgd-bench doctor' tests both",
+        )
+
+
 def _check_group_bytes(context: _CheckContext) -> Iterator[CheckResult]:
     members = context.trial.ranks_per_worker - 1
     if members and not context.trial.is_user_loop:
@@ -575,6 +589,7 @@ CHECKS: tuple[Callable[[_CheckContext], Iterator[CheckResult]], ...] = (
     _check_replicas,
     _check_weights,
     _check_bytes,
+    _check_transfers,
     _check_group_bytes,
     _check_clocks,
     _check_evaluation_points,

@@ -203,6 +203,7 @@ class OverlappedPushSum(PushSumBase):
         self, messages: Sequence[tuple[Array, int]], step: int, timers: CategoryTimers
     ) -> None:
         for packet, target in messages:
+            self._checksums.record_sent(packet)
             tries = 0
             while not self._inbox.push(target, packet, step, account=timers):
                 started = self._fabric.now()
@@ -223,6 +224,7 @@ class OverlappedPushSum(PushSumBase):
         arrived = self._inbox.take(self._arrival, source)
         if arrived is None:
             return False
+        self._checksums.record_received(self._arrival)
         self._add(self._arrival)
         self._record_arrival(*arrived)
         return True
@@ -252,3 +254,4 @@ class OverlappedPushSum(PushSumBase):
         self._debias()
         self._overlapped.close()
         self._inbox.close()
+        self._checksums.compare()

@@ -18,6 +18,7 @@ from dsgd_bench.arrays.mixing import scaled_sum, split
 from dsgd_bench.arrays.updates import debias
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.gossip.neighbor_exchange import NeighborExchange
+from dsgd_bench.exchanges.integrity.checksums import MessageChecksums
 from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
 from dsgd_bench.exchanges.wire_format import sixteen_bit
 from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
@@ -187,6 +188,7 @@ class PushSumBase(CollectiveResource):
         state.keep_numbered(MASS, self._sum.packet)
         self.x = self._sum.x
         self._shares = _create_shares(fabric, self._sum.packet)
+        self._checksums = MessageChecksums(fabric)
         buffer_counts = [len(phase.sends) for cycle in cycles for phase in cycle]
         self._packets = [
             self._create_buffer() for _ in range(max(buffer_counts, default=0))
@@ -279,8 +281,12 @@ class MessagePushSum(PushSumBase):
         phase = cycle[step % len(cycle)]
         messages = self._split(phase)
         arrivals = list(zip(self._received, phase.sources, strict=False))
+        for packet, _ in messages:
+            self._checksums.record_sent(packet)
         if messages or arrivals:
             self._exchange.run(messages, arrivals)
+        for packet, _ in arrivals:
+            self._checksums.record_received(packet)
         if arrivals:
             self._add_all([packet for packet, _ in arrivals])
 
@@ -317,6 +323,7 @@ class MessagePushSum(PushSumBase):
         """Free the message channel; z holds the final model. Collective."""
         self._ledger.weight = self._sum.w
         self._exchange.close()
+        self._checksums.compare()
 
 
 class _SixteenBitPushSum(MessagePushSum):

@@ -88,7 +88,7 @@ class ScheduledPushSum(OverlappedPushSum):
             update(self.x, g)
         self._await_sending()
         message = self._await_message(due[0]) if due else None
-        packet = None if message is None else self._inbox.read(message)
+        packet = None if message is None else self._read(message)
         shares = self._mix(packet) if fused is None else self._fuse(fused, g, packet)
         if message is not None:
             self._release(message)
@@ -142,9 +142,14 @@ class ScheduledPushSum(OverlappedPushSum):
         self._polled_at = self._fabric.now()
         if (message := self._inbox.peek(source)) is None:
             return False
-        self._add(self._inbox.read(message))
+        self._add(self._read(message))
         self._release(message)
         return True
+
+    def _read(self, message: Message) -> Array:
+        packet = self._inbox.read(message)
+        self._checksums.record_received(packet)
+        return packet
 
     def _release(self, message: Message) -> None:
         self._inbox.release(message)

@@ -147,7 +147,7 @@ class AcceleratedReplicas(Replicas):
         """
         models, now = self._models, self._fabric.now
         fractions, scratch = (local_fraction, remote_fraction), self._difference
-        mapped, arithmetic = models.within_reach(neighbor), 0.0
+        mapped, arithmetic = self._map_replica(neighbor), 0.0
         if mapped is not None:
             local, remote = map(self._split_window, (models.memory, mapped))
             exchange_pairs(local, remote, self._alpha, scratch, fractions)
@@ -165,7 +165,7 @@ class AcceleratedReplicas(Replicas):
     def _fetch_pairs(self, neighbor: int) -> Iterator[BlockPair]:
         """Return the neighbor's (x, y) blocks as they arrive."""
         depth = self._pipeline_depth(neighbor)
-        xs = fetch_blocks(self._models, neighbor, self._blocks[depth], depth)
+        xs = self._fetch_replica(neighbor, self._blocks[depth], depth)
         ys = fetch_blocks(self._models, neighbor, self._momentum_blocks, depth)
         return ((x, y) for (_, x), (_, y) in zip(xs, ys, strict=True))
 

@@ -32,7 +32,6 @@ from dsgd_bench.exchanges.pairwise.replicas import (
     STEP_UNIT,
     Replicas,
     Update,
-    fetch_blocks,
 )
 from dsgd_bench.fabric.base import Fabric, VectorWindow
 from dsgd_bench.fabric.columns import CategoryTimers
@@ -61,6 +60,7 @@ class QuantizedReplicas(Replicas):
     """
 
     WORDS = 3
+    RETURNS_BUFFERS = True
 
     def __init__(
         self,
@@ -191,7 +191,7 @@ class QuantizedReplicas(Replicas):
         model.
         """
         models, now = self._models, self._fabric.now
-        mapped, arithmetic, negated_shift = models.within_reach(neighbor), 0.0, 0
+        mapped, arithmetic, negated_shift = self._map_replica(neighbor), 0.0, 0
         started = now()
         self._apply_all_pending()
         if mapped is None:
@@ -202,7 +202,7 @@ class QuantizedReplicas(Replicas):
                 * self._values.itemsize
                 // self._int_type.itemsize
             )
-            remote_blocks = fetch_blocks(models, neighbor, self._remote_blocks, depth)
+            remote_blocks = self._fetch_replica(neighbor, self._remote_blocks, depth)
         else:
             remote_blocks = ((part, mapped[part]) for part, _ in self._parts)
         for (part, local), (_, remote) in zip(self._parts, remote_blocks, strict=True):

@@ -41,6 +41,7 @@ from dsgd_bench.exchanges.communication_thread import (
     CommunicationTask,
     CommunicationThread,
 )
+from dsgd_bench.exchanges.integrity.replica_checksums import ReplicaChecksums
 from dsgd_bench.exchanges.pairwise.matching_schedule import MatchingSchedule
 from dsgd_bench.fabric.base import (
     BACK_OFF_SECONDS,
@@ -118,6 +119,7 @@ class ReplicaBase(CollectiveResource):
     WORDS = 2
     HISTORIES: tuple[int, ...] = (HISTORY,)
     VECTORS = 1  # model-sized vectors in the window; the first is the model
+    HAS_LOCKS = False
 
     def __init__(
         self,
@@ -144,6 +146,10 @@ class ReplicaBase(CollectiveResource):
         self._initialize_window(state)
         self._models.sync()
         self._words.sync()
+        self._checksums: ReplicaChecksums | None = None
+        sample = self._ledger.checked_elements
+        if sample is not None and self.HAS_LOCKS and not on_gpu(self._local):
+            self._checksums = ReplicaChecksums(fabric, self._local, sample)
         # the scratch buffer of each block, by pipeline depth; IPC windows are mapped
         parts = () if on_gpu(self._local) else blocks(self._local)
         max_depth = min(PIPELINE_DEPTH, len(parts))
@@ -204,6 +210,8 @@ class ReplicaBase(CollectiveResource):
         self._fabric.barrier()
         self._models.sync()
         self._words.sync()
+        if self._checksums is not None:
+            self._checksums.compare()
         self._finalize()
         copy(self._model, self._x)
         del self._local, self._model  # no view may outlive the memory
@@ -237,6 +245,9 @@ class Replicas(ReplicaBase):
         This rank's checkpoint state.
     """
 
+    HAS_LOCKS = True
+    RETURNS_BUFFERS = False  # whether a partner gets other values than this rank keeps
+
     def __init__(
         self,
         fabric: Fabric,
@@ -245,7 +256,7 @@ class Replicas(ReplicaBase):
         state: CheckpointState | None = None,
     ) -> None:
         super().__init__(fabric, x, update, state)
-        self._locks = ReplicaLocks(fabric, self._models, self._words)
+        self.use_locks(ReplicaLocks)
         self._fused: FusedUpdate | None = None
 
     def read(self, out: Array) -> None:
@@ -259,6 +270,7 @@ class Replicas(ReplicaBase):
     def use_locks(self, kind: "type[ReplicaLocks]") -> None:
         """Replace the locking protocol; all ranks must do so before any exchange."""
         self._locks = kind(self._fabric, self._models, self._words)
+        self._locks.checksums = self._checksums
 
     def fuse(self, fused: "FusedUpdate | None") -> None:
         """Update and copy the replica in one pass from now on, if `fused` is given."""
@@ -377,11 +389,29 @@ class Replicas(ReplicaBase):
         else:  # the lock makes this atomic
             history = remote_words.item(HISTORY)
             remote_words[HISTORY] = history + 1
-        arithmetic = self._average_models(neighbor, models.within_reach(neighbor))
+        arithmetic = self._average_models(neighbor, self._map_replica(neighbor))
         models.flush(neighbor)
         timers.update += arithmetic
         timers.transfer += now() - started - arithmetic
         return history
+
+    def _map_replica(self, neighbor: int) -> Array | None:
+        """Return a locked neighbor's window, if it is directly accessible."""
+        mapped = self._models.within_reach(neighbor)
+        if mapped is not None and self._checksums is not None:
+            self._checksums.record_mapped(mapped)
+        return mapped
+
+    def _fetch_replica(
+        self, neighbor: int, parts: Sequence[RemoteBlock], depth: int
+    ) -> Iterator[RemoteBlock]:
+        """Return `fetch_blocks` for the next `parts` of a locked neighbor's replica."""
+        arriving = fetch_blocks(self._models, neighbor, parts, depth)
+        if self._checksums is None:
+            return arriving
+        return self._checksums.record_blocks(
+            arriving, returns_buffers=self.RETURNS_BUFFERS
+        )
 
     def _record_exchange(self, neighbor: int, history: int) -> None:
         """Record the traffic of an averaging, and the age of the neighbor's model."""
@@ -400,7 +430,7 @@ class Replicas(ReplicaBase):
             return 0.0
         models, now = self._models, self._fabric.now
         arithmetic, depth = 0.0, self._pipeline_depth(neighbor)
-        for part, remote in fetch_blocks(models, neighbor, self._blocks[depth], depth):
+        for part, remote in self._fetch_replica(neighbor, self._blocks[depth], depth):
             local = self._local[part]
             arithmetic -= now()
             average(remote, local)
@@ -422,6 +452,8 @@ class ReplicaLocks:
     ----------
     before_attempt : callable or None
         Called before each attempt to lock a pair, while no lock is held. It may raise.
+    checksums : ReplicaChecksums or None
+        Records the replicas whenever locks are acquired or released.
     """
 
     def __init__(self, fabric: Fabric, models: VectorWindow, words: WordWindow) -> None:
@@ -432,6 +464,7 @@ class ReplicaLocks:
         self._back_off_seconds = 0.0  # length of the next back-off
         self._first_changes: dict[int, int] = {}  # of the replicas that it waits for
         self.before_attempt: Callable[[], None] | None = None
+        self.checksums: ReplicaChecksums | None = None
 
     def acquire(self, timers: CategoryTimers, *ranks: int) -> None:
         """Acquire the locks of `ranks`; the time counts as waiting."""
@@ -524,6 +557,8 @@ class ReplicaLocks:
         """Make the previous holders' stores visible, and record the wait."""
         self._models.sync()
         self._words.sync()
+        if self.checksums is not None:
+            self.checksums.record_lock()
         self._acquired_at = self._now()
         timers.waiting += self._acquired_at - started
         if tries:
@@ -559,6 +594,9 @@ class ReplicaLocks:
         started = self._now()
         self._models.sync()
         self._words.sync()
+        if self.checksums is not None:
+            for rank in ranks:
+                self.checksums.record_unlock(rank)
         for rank in ranks:
             if self._unlock(rank):
                 pause = BACK_OFF_FRACTION * (started - self._acquired_at)

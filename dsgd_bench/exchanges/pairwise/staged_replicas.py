@@ -27,7 +27,6 @@ from dsgd_bench.exchanges.pairwise.replicas import (
     Partner,
     Replicas,
     Update,
-    fetch_blocks,
 )
 from dsgd_bench.exchanges.wire_format import sixteen_bit
 from dsgd_bench.fabric.base import Bus, Fabric, Wait
@@ -111,7 +110,7 @@ class StagedReplicas(Replicas):
             self._upload_before(self._x.size)
             return 0.0
         models, depth = self._models, self._pipeline_depth(neighbor)
-        for part, remote in fetch_blocks(models, neighbor, self._blocks[depth], depth):
+        for part, remote in self._fetch_replica(neighbor, self._blocks[depth], depth):
             with self._on_host:
                 self._average_block(remote, self._local[part])
             models.put(self._local[part], neighbor, part)

@@ -19,7 +19,6 @@ from dsgd_bench.exchanges.pairwise.replicas import (
     RemoteBlock,
     Replicas,
     Update,
-    fetch_blocks,
 )
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 from dsgd_bench.exchanges.sixteen_bit.host_link import HostLink, add_from_host
@@ -43,6 +42,7 @@ def _allocate_segments(model: Array) -> list[list[RemoteBlock]]:
 class SixteenBitReplicas(Replicas):
     """`Replicas` that update `x` in place, and publish it in 16 bits."""
 
+    RETURNS_BUFFERS = True
     _fabric: SixteenBitFabric
 
     def __init__(
@@ -81,7 +81,7 @@ class SixteenBitReplicas(Replicas):
             return 0.0
         models, depth = self._models, self._pipeline_depth(neighbor)
         for segment in self._segments:
-            for part, remote in fetch_blocks(models, neighbor, segment, depth):
+            for part, remote in self._fetch_replica(neighbor, segment, depth):
                 self._average_block(part, remote)
                 models.put(remote, neighbor, part)
             models.flush(neighbor)
