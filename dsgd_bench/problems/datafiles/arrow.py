@@ -21,8 +21,14 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import table_layout
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, quote
-from dsgd_bench.io.user_numbers import AMBIGUOUS
-from dsgd_bench.problems.datafiles import csv_names, former_layout, notation, table
+from dsgd_bench.io.user_numbers import AMBIGUOUS, MISSING_VALUES
+from dsgd_bench.problems.datafiles import (
+    column_kinds,
+    csv_names,
+    former_layout,
+    notation,
+    table,
+)
 from dsgd_bench.problems.datafiles.commented_rows import CommentedRows
 from dsgd_bench.problems.datafiles.notation import MarkSurvey, Notation
 from dsgd_bench.problems.datafiles.settings import FileSettings
@@ -53,6 +59,11 @@ MAX_TEXTS = 5000
 END_OF_BLOCK = "\0"
 """A line that is appended to a block, and is a row unless a quote is open."""
 
+ABSENT = "(?i)^(?:{}|{})$".format(
+    "|".join(map(re.escape, sorted(MISSING_VALUES))), notation.PLACEHOLDER.pattern
+)
+"""`notation.is_absent` as a regular expression."""
+
 Block = tuple[int, list[Any]]
 """The index of a block's first row among the samples, and its cells by column."""
 
@@ -75,7 +86,9 @@ def read_csv(path: Path, settings: FileSettings) -> Table:
     else:
         marks = notation.declared_notation(settings.decimal)
     readers = {
-        k: _ColumnReader(names[k], rows, marks, as_text=k == label or k in forced)
+        k: _ColumnReader(
+            names[k], rows, marks, is_label=k == label, is_categorical=k in forced
+        )
         for k in used
     }
     pending = used
@@ -83,9 +96,13 @@ def read_csv(path: Path, settings: FileSettings) -> Table:
         for start, cells in rows.blocks():
             for k in pending:
                 readers[k].add(start, cells[k])
-        pending = [k for k in pending if readers[k].restart(numbers=k not in forced)]
+        pending = [k for k in pending if readers[k].restart()]
     pa.default_memory_pool().release_unused()
-    columns = [readers[k].finish() for k in used]
+    obstacles = tuple(filter(None, (readers[k].obstacle for k in used)))
+    if readers[label].obstacle:
+        raise table.join_obstacles(obstacles)
+    unusable = [(names[k], readers[k].omission) for k in used if readers[k].omission]
+    columns = [readers[k].finish() for k in used if not readers[k].has_given_up]
     stored = ["column1" if rows.has_index else rows.names[0], *rows.names[1:]]
     return Table(
         columns[:-1],
@@ -99,6 +116,9 @@ def read_csv(path: Path, settings: FileSettings) -> Table:
             rows.revised or names != rows.names,
             corrected=rows.file.is_mixed or rows.comments.count > 0,
             assumptions=rows.list_assumptions(),
+            unusable=tuple(unusable),
+            obstacles=obstacles,
+            dropped_label=table.find_dropped_label(names, settings),
         ),
     )
 
@@ -309,7 +329,8 @@ def _survey_marks(rows: _CsvRows, columns: Sequence[int]) -> Notation:
                 kinds[(kinds == 1) & _matches(cells, "0$")] = 3
                 # One integer and two ambiguous cells stand for all the others.
                 firsts = [np.flatnonzero(kinds == kind)[:1] for kind in (1, 2, 3)]
-                others = np.flatnonzero(kinds == 0)[:SAMPLE_ROWS]
+                is_present = ~_matches(cells, ABSENT)
+                others = np.flatnonzero((kinds == 0) & is_present)[:SAMPLE_ROWS]
                 picked = np.sort(np.concatenate([others, *firsts]))
                 shown = [cells[int(index)].as_py() for index in picked]
                 survey.add(rows.names[k], shown, partial(_locate, rows, start + picked))
@@ -334,6 +355,10 @@ def _matches(cells: Any, pattern: str) -> NDArray[np.bool_]:
     return _to_numpy(found, np.uint8).view(bool)
 
 
+def _find_nulls(cells: Any) -> NDArray[np.bool_]:
+    return _to_numpy(cells.is_null().cast(pa.uint8()), np.uint8).view(bool)
+
+
 class _Texts:
     """The distinct texts of a column, numbered in the order of their appearance."""
 
@@ -346,9 +371,12 @@ class _Texts:
             cells if pa.types.is_dictionary(cells.type) else cells.dictionary_encode()
         )
         indices = _to_numpy(encoded.indices.cast(pa.int32()), np.int32)
-        known = np.zeros(len(encoded.dictionary), np.int32)
+        null = len(encoded.dictionary)
+        if encoded.null_count:
+            indices = np.where(_find_nulls(encoded), null, indices)
+        known = np.zeros(null + 1, np.int32)
         for index in np.unique(indices).tolist():
-            text = encoded.dictionary[index].as_py()
+            text = "" if index == null else encoded.dictionary[index].as_py()
             known[index] = self.codes.setdefault(text, len(self.codes))
         return known.take(indices)
 
@@ -358,15 +386,32 @@ class _ColumnReader:
 
     A column of text with more than `MAX_TEXTS` values is of use only as numbers. If a
     column turns out to be of the other kind after its first block, it is read again.
+
+    Attributes
+    ----------
+    omission, obstacle : str
+        If it is of neither kind, the reason to leave it out, or else its error.
     """
 
     def __init__(
-        self, name: str, rows: _CsvRows, marks: Notation, *, as_text: bool
+        self,
+        name: str,
+        rows: _CsvRows,
+        marks: Notation,
+        *,
+        is_label: bool,
+        is_categorical: bool,
     ) -> None:
         self._name, self._rows, self._marks = name, rows, marks
-        self._not_numbers: ConfigError | None = None
+        self._is_label, self._is_categorical = is_label, is_categorical
+        self.omission = self.obstacle = self._number_error = self._text_kind = ""
         self._too_many_texts = self._failed = False
-        self._begin(as_text=as_text)
+        self._begin(as_text=is_label or is_categorical)
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether the column can be stored neither as numbers nor as text."""
+        return bool(self.omission or self.obstacle)
 
     def _begin(self, *, as_text: bool) -> None:
         self._texts, self._failed = _Texts() if as_text else None, False
@@ -384,27 +429,25 @@ class _ColumnReader:
                 else self._convert(start, cells)
             )
         except ConfigError as error:
-            is_text = not notation.holds_numbers(cells[: 10 * SAMPLE_ROWS].to_pylist())
-            if self._too_many_texts:
-                raise (self._count_error() if is_text else error) from None
-            self._not_numbers, self._failed = error, True
-            if is_text:
-                self._not_numbers = self._count_error()
-            if not start and self.restart(numbers=False):
+            self._number_error, self._failed = str(error), True
+            self._text_kind = _classify_text(cells)
+            if not start and self.restart():
                 self.add(start, cells)
             return
         self._values[start : start + len(values)] = values
         if self._texts and len(self._texts.codes) > MAX_TEXTS:
-            if self._not_numbers:
-                raise self._not_numbers
             self._too_many_texts = self._failed = True
 
-    def restart(self, *, numbers: bool) -> bool:
-        """Change the kind after a failed pass; `numbers` allows that kind."""
+    def restart(self) -> bool:
+        """Change the kind after a failed pass; return whether to read it again."""
+        if not (self._failed or self._texts or self._too_many_texts):
+            # Without any number, a placeholder such as "--" is a category.
+            self._failed = bool(np.isnan(self._values[: self._rows.count]).all())
         if not self._failed:
             return False
-        if self._texts and not numbers:
-            raise self._count_error()
+        if self._too_many_texts and (self._number_error or self._is_categorical):
+            self._give_up()
+            return False
         self._begin(as_text=not self._texts)
         return True
 
@@ -415,11 +458,19 @@ class _ColumnReader:
             return TextColumn(self._name, [*self._texts.codes], values)
         return NumberColumn(self._name, values)
 
-    def _count_error(self) -> ConfigError:
-        return ConfigError(
+    def _give_up(self) -> None:
+        too_many = (
             f"has more than {MAX_TEXTS} distinct values in column {quote(self._name)}, "
-            "too many for categories: add it to problem.drop, or convert it to numbers"
+            "too many for categories"
         )
+        if self._is_categorical:
+            self.obstacle = f"{too_many}: remove it from problem.categorical"
+        elif not self._text_kind:
+            self.obstacle = self._number_error
+        elif self._is_label:
+            self.obstacle = f"{too_many}: set problem.label to another column"
+        else:
+            self.omission = self._text_kind
 
     def _convert(self, start: int, cells: Any) -> NDArray[np.float64]:
         plain, comma = cells, self._marks.format.decimal == ","
@@ -428,6 +479,9 @@ class _ColumnReader:
                 plain = pc.replace_substring(cells, ",", ".")
             with suppress(pa.ArrowInvalid):
                 return _to_numpy(plain.cast(pa.float64()), np.float64)
+            with suppress(pa.ArrowInvalid):
+                plain = pc.replace_substring_regex(plain, ABSENT, "nan")
+                return _to_numpy(plain.cast(pa.float64()), np.float64)
         encoded = cells.dictionary_encode()
         codes = _to_numpy(encoded.indices, np.int32)
 
@@ -435,11 +489,22 @@ class _ColumnReader:
             return self._rows.locate(start + int((codes == code).argmax()))
 
         texts = encoded.dictionary.to_pylist()
-        return self._marks.convert(self._name, texts, locate).take(codes)
+        values = self._marks.convert(self._name, texts, locate, is_label=self._is_label)
+        return values.take(codes)
+
+
+def _classify_text(cells: Any) -> str:
+    """Return the reason to leave out cells that rarely repeat; "" for measurements."""
+    present = cells.filter(pc.invert(pc.match_substring_regex(cells, ABSENT)))
+    sample = present[: 10 * SAMPLE_ROWS].to_pylist()
+    if notation.holds_numbers(sample) and not column_kinds.are_codes(sample):
+        return ""
+    is_dates = column_kinds.are_dates(sample)
+    return column_kinds.DATES if is_dates else column_kinds.RARE_TEXT
 
 
 def _to_numpy(array: Any, dtype: type[np.generic]) -> NDArray[Any]:
-    """Return a view of an array without nulls; `to_numpy` would import pandas."""
+    """Return a view of an array, ignoring nulls; `to_numpy` would import pandas."""
     values = np.frombuffer(array.buffers()[1] or b"", dtype, array.offset + len(array))
     return values[array.offset :]
 
@@ -450,7 +515,7 @@ def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
     Raises
     ------
     ConfigError
-        If the file is damaged or too large, or a column has a null or an unusable type.
+        If the file is damaged or too large, or the label has an unusable type.
     """
     from pyarrow import parquet
 
@@ -476,14 +541,21 @@ def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
         delta = {c.path_in_schema for c in chunks if "DELTA" in " ".join(c.encodings)}
         texts = [n for n in used if _is_text(schema.field(n).type) and n not in delta]
         file = parquet.ParquetFile(stream, read_dictionary=texts, buffer_size=2**20)
-        columns = [_read_column(file, name) for name in used]
+        columns, unusable, obstacles = _read_columns(file, used)
         declared = _declared_categorical(metadata.metadata or {}, schema)
     except (pa.ArrowException, OSError, ValueError, KeyError) as error:
         raise _damaged(error) from None
     pa.default_memory_pool().release_unused()
     ignored = table.ignored_columns(schema.names, names, settings)
     origin = table.Origin(
-        "Parquet", ignored, BLOCK_COPIES * 2**20, names != stored, categorical=declared
+        "Parquet",
+        ignored,
+        BLOCK_COPIES * 2**20,
+        names != stored,
+        categorical=declared,
+        unusable=tuple(unusable),
+        obstacles=tuple(obstacles),
+        dropped_label=table.find_dropped_label(names, settings),
     )
     return Table(columns[:-1], columns[-1], origin=origin)
 
@@ -501,28 +573,47 @@ def _is_text(kind: Any) -> bool:
     return str(kind) in ("string", "large_string", "string_view")
 
 
-def _read_column(file: Any, name: str) -> Column:
-    kind, types = file.schema_arrow.field(name).type, pa.types
-    kind = kind.value_type if types.is_dictionary(kind) else kind
+def _read_columns(
+    file: Any, names: Sequence[str]
+) -> tuple[list[Column], list[tuple[str, str]], list[str]]:
+    """Return the columns up to the label, `Origin.unusable` and `Origin.obstacles`."""
+    types = pa.types
     numeric = types.is_integer, types.is_floating, types.is_decimal, types.is_boolean
-    if not (_is_text(kind) or types.is_null(kind) or any(t(kind) for t in numeric)):
-        raise ConfigError(
+    columns, unusable, obstacles = [], [], list[str]()
+    for name in names:
+        kind = file.schema_arrow.field(name).type
+        kind = kind.value_type if types.is_dictionary(kind) else kind
+        fault = (
             f"has the type {quote(str(kind))} in column {quote(name)}: convert the "
-            "column to numbers or text, or add it to problem.drop"
+            "column to numbers or text"
         )
+        if _is_text(kind) or types.is_null(kind) or any(t(kind) for t in numeric):
+            columns.append(_read_column(file, name, kind))
+        elif name == names[-1]:
+            raise table.join_obstacles([f"{fault}, or set problem.label", *obstacles])
+        elif types.is_date(kind) or types.is_timestamp(kind) or types.is_time(kind):
+            unusable.append((name, column_kinds.DATES))
+        else:
+            obstacles.append(f"{fault}, or add it to problem.drop")
+    return columns, unusable, obstacles
+
+
+def _read_column(file: Any, name: str, kind: Any) -> Column:
+    types = pa.types
     texts, end = _Texts() if _is_text(kind) else None, 0
     # Identifiers with 64 bits would be rounded as floats.
     number = np.int64 if types.is_int64(kind) else np.float64
     values = table.allocate(file.metadata.num_rows, np.int32 if texts else number)
     for batch in file.iter_batches(BATCH_ROWS, columns=[name], use_threads=False):
         cells = batch.column(name)
-        if cells.null_count:
-            row = int(_to_numpy(cells.is_null().cast(pa.uint8()), np.uint8).argmax())
-            raise notation.missing_value_error(name, table.counted_row(end + row))
+        if cells.null_count and not texts:
+            number, values = np.float64, values.astype(np.float64, copy=False)
         part = values[end : (end := end + len(cells))]
         if not texts:
             cast = cells.cast(pa.from_numpy_dtype(number), safe=False)
             part[:] = _to_numpy(cast, number)
+            if cells.null_count:
+                part[_find_nulls(cells)] = np.nan
         elif types.is_dictionary(cells.type):
             part[:] = texts.encode(cells)
         else:

@@ -15,11 +15,10 @@ from numpy.typing import NDArray
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.table_layout import quote
 from dsgd_bench.io.user_numbers import is_error_value, is_missing, is_number, to_float
-from dsgd_bench.problems.datafiles import notation
+from dsgd_bench.problems.datafiles import column_kinds, notation
 from dsgd_bench.problems.datafiles.notation import (
     FEW_VALUES,
     Notation,
-    missing_value_error,
 )
 from dsgd_bench.problems.datafiles.settings import FileSettings
 from dsgd_bench.problems.datafiles.table import (
@@ -58,13 +57,14 @@ def find_notation(table: Table, settings: FileSettings) -> Notation:
         return notation.declared_notation(settings.decimal)
     survey = notation.MarkSurvey()
     for column in (*table.features, table.label):
-        forced = column.name in _categorical(table, settings)
+        forced = column.name in list_categorical(table, settings)
         if isinstance(column, TextColumn) and not forced and _holds_numbers(column):
             survey.add(column.name, column.texts, partial(_locate, table, column))
     return survey.conclude()
 
 
-def _categorical(table: Table, settings: FileSettings) -> tuple[str, ...]:
+def list_categorical(table: Table, settings: FileSettings) -> tuple[str, ...]:
+    """Return the columns that the settings or the file declare as categorical."""
     return *settings.categorical, *table.origin.categorical
 
 
@@ -74,7 +74,7 @@ def select_declared_categories(table: Table, settings: FileSettings) -> Table:
     Other columns keep the order of their classes, and so the ids of their trials.
     """
     declared = set(table.origin.categorical) - set(settings.categorical)
-    names = [c.name for c in table.features if c.name in declared and _is_numeric(c)]
+    names = [c.name for c in table.features if c.name in declared and is_numeric(c)]
     label = table.label
     if label.name in declared and settings.task == "auto" and _is_measured(label):
         names.append(label.name)
@@ -84,8 +84,28 @@ def select_declared_categories(table: Table, settings: FileSettings) -> Table:
     return replace(table, origin=origin)
 
 
-def _is_numeric(column: Column) -> bool:
+def is_numeric(column: Column) -> bool:
+    """Return whether a column holds mainly numbers."""
     return isinstance(column, NumberColumn) or _holds_numbers(column)
+
+
+def holds_measurements(column: TextColumn) -> bool:
+    """Return whether text holds mainly numbers, and these are not codes."""
+    return _holds_numbers(column) and not column_kinds.are_codes(_sample_cells(column))
+
+
+def has_named_classes(label: TextColumn, settings: FileSettings) -> bool:
+    """Return whether the cells of a label are names, as opposed to numbers."""
+    if settings.task == "regression":
+        return False
+    if settings.task == "classification" and not all(map(is_number, label.texts)):
+        return True
+    return any(map(CODE.fullmatch, label.texts)) or not _holds_numbers(label)
+
+
+def count_missing(column: NumberColumn) -> int:
+    """Return the number of missing cells, which only a single feature may have."""
+    return int(np.isnan(column.values).sum()) if column.values.ndim == 1 else 0
 
 
 def _is_measured(label: Column) -> bool:
@@ -98,19 +118,17 @@ def _is_measured(label: Column) -> bool:
 
 
 def parse_feature(table: Table, column: Column, settings: FileSettings) -> Column:
-    """Return a feature as finite numbers, or as sorted categories.
+    """Return a feature as numbers or sorted categories; a missing cell is NaN or "".
 
     Raises
     ------
     ConfigError
-        If a cell is missing or invalid, or there are too many categories.
+        If a cell is invalid, or too many categories are declared.
     """
-    fix = "add it to problem.drop, or convert it to numbers"
-    if column.name in _categorical(table, settings):
+    if column.name in list_categorical(table, settings):
         return _declared_categories(table, column)
-    if isinstance(column, NumberColumn) or _holds_numbers(column):
+    if isinstance(column, NumberColumn) or holds_measurements(column):
         return _numbers(table, column)
-    _check_count(column.name, len(column.texts), len(column.codes), fix)
     return _categories(table, column)
 
 
@@ -124,25 +142,19 @@ def parse_label(table: Table, settings: FileSettings) -> Column:
     """
     column, task = table.label, settings.task
     fix = "set problem.label to the column with the classes"
-    if column.name in _categorical(table, settings):
+    if column.name in list_categorical(table, settings):
         if task == "regression":
             raise ConfigError(
                 f"has its regression target in column {quote(column.name)}: remove "
                 "that name from problem.categorical"
             )
         return _check_classes(_declared_categories(table, column))
-    if isinstance(column, TextColumn) and task != "regression":
-        forced = task == "classification" and not all(map(is_number, column.texts))
-        if (
-            forced
-            or any(map(CODE.fullmatch, column.texts))
-            or not _holds_numbers(column)
-        ):
-            _check_count(column.name, len(column.texts), len(column.codes), fix)
-            classes = _check_classes(_categories(table, column))
-            if task == "auto":
-                _check_spellings(table, classes)
-            return classes
+    if isinstance(column, TextColumn) and has_named_classes(column, settings):
+        _check_count(column.name, len(column.texts), len(column.codes), fix)
+        classes = _check_classes(_categories(table, column))
+        if task == "auto":
+            _check_spellings(table, classes)
+        return classes
     numbers = _numbers(table, column)
     label = _numeric_label(numbers, settings, fix)
     if isinstance(label, TextColumn) and isinstance(column, TextColumn):
@@ -187,6 +199,8 @@ def check_total_row(table: Table) -> None:
 
 
 def _ends_with_sum(values: NDArray[Any]) -> bool:
+    if values.ndim == 1:
+        values = np.nan_to_num(values)
     if values.ndim > 1 or np.count_nonzero(values) <= MIN_SUMMED_ROWS:
         return False
     last, others = float(values[-1]), values[:-1]
@@ -199,8 +213,8 @@ def _numeric_label(numbers: NumberColumn, settings: FileSettings, fix: str) -> C
     name, task, rows = numbers.name, settings.task, len(numbers.values)
     if not settings.label and task == "auto" and counts_rows(numbers):
         raise ConfigError(
-            f"has row numbers in its last column, {quote(name)}: add it to "
-            "problem.drop, or set problem.label"
+            f"has row numbers in its last column, {quote(name)}: set "
+            "problem.label to the column to predict"
         )
     values = np.unique(numbers.values).astype(np.float64, copy=False)
     if task == "regression" or (task == "auto" and _is_continuous(values, rows)):
@@ -222,6 +236,7 @@ def _numeric_categories(column: NumberColumn) -> TextColumn:
             f"has integers in column {quote(column.name)} that are too long to tell "
             "apart as numbers: store them as text, and name it in problem.categorical"
         )
+    names = ["" if name == "nan" else name for name in names]
     codes = np.searchsorted(values, column.values).astype(np.int32)
     return TextColumn(column.name, names, codes)
 
@@ -234,6 +249,8 @@ def _declared_categories(table: Table, column: Column) -> TextColumn:
         fix = "remove it from problem.categorical"
         if column.name in table.origin.categorical:
             fix = "store it as numbers and not as categories, or add it to problem.drop"
+            if column.name == table.label.name:
+                fix = "store it as numbers, or set problem.label to another column"
         raise ConfigError(
             f"has {len(column.texts)} distinct values in column {quote(column.name)}, "
             f"and the limit for categories is {MAX_CATEGORIES}: {fix}"
@@ -254,9 +271,13 @@ def _is_continuous(values: NDArray[np.float64], rows: int) -> bool:
     return len(values) > FEW_VALUES and not (numbered and 2 * len(values) <= rows)
 
 
-def _holds_numbers(column: TextColumn) -> bool:
+def _sample_cells(column: TextColumn) -> list[str]:
     codes = column.codes[:: 1 + len(column.codes) // SAMPLE_CELLS]
-    cells = [column.texts[code] for code in codes.tolist()]
+    return [column.texts[code] for code in codes.tolist()]
+
+
+def _holds_numbers(column: TextColumn) -> bool:
+    cells = _sample_cells(column)
     if all(map(notation.is_absent, cells)):  # a rare word makes "none" a category
         present = [text for text in column.texts if not notation.is_absent(text)]
         if not present:
@@ -269,14 +290,23 @@ def _numbers(table: Table, column: Column) -> NumberColumn:
     if isinstance(column, TextColumn):
         column = _convert(table, column)
     finite = np.isfinite(column.values).reshape(len(column.values), -1)
+    if column.values.ndim == 1 and not table.origin.has_label:
+        finite[np.isnan(column.values)] = True
     if finite.all():
         return column
     row, feature = divmod(int(finite.argmin()), finite.shape[1])
     value = column.values[row].flat[feature]
     name = f"{column.name}[{feature}]" if column.values.ndim > 1 else column.name
     if np.isnan(value):
-        raise missing_value_error(name, table.locate(row), "NaN")
+        raise _missing_value_error(table, name, row)
     raise table.cell_error(name, row, str(value), "is not finite: write a number")
+
+
+def _missing_value_error(table: Table, name: str, row: int) -> ConfigError:
+    return ConfigError(
+        f"has a missing value at {table.locate(row)} in column {quote(name)}: fill in "
+        "all missing values, delete their rows, or save the data as a table"
+    )
 
 
 def _convert(table: Table, column: TextColumn) -> NumberColumn:
@@ -286,7 +316,8 @@ def _convert(table: Table, column: TextColumn) -> NumberColumn:
         with suppress(ValueError):  # ten times as fast, if all numbers are plain
             values = np.array([*map(float, column.texts)])
             return NumberColumn(column.name, values[column.codes])
-    values = marks.convert(column.name, column.texts, partial(_locate, table, column))
+    locate, is_label = partial(_locate, table, column), column is table.label
+    values = marks.convert(column.name, column.texts, locate, is_label=is_label)
     return NumberColumn(column.name, values[column.codes])
 
 
@@ -297,9 +328,8 @@ def _locate(table: Table, column: TextColumn, code: int) -> str:
 def _categories(table: Table, column: TextColumn) -> TextColumn:
     texts = [" ".join(unicodedata.normalize("NFC", t).split()) for t in column.texts]
     for code, text in enumerate(column.texts):
-        if not text.strip():
-            row = _first_row(column, code)
-            raise missing_value_error(column.name, table.locate(row))
+        if not text.strip() and table.origin.has_label:
+            raise _missing_value_error(table, column.name, _first_row(column, code))
         if fault := _category_fault(text):
             raise table.cell_error(column.name, _first_row(column, code), text, fault)
     names: Sequence[str] = sorted(set(texts))
@@ -319,9 +349,13 @@ def _first_row(column: TextColumn, code: int) -> int:
     return int((column.codes == code).argmax())
 
 
+def has_too_many_values(distinct: int, rows: int) -> bool:
+    """Return whether values repeat too rarely for categories, as in free text."""
+    return distinct > min(MAX_CATEGORIES, max(FEW_VALUES, rows // 2))
+
+
 def _check_count(name: str, distinct: int, rows: int, fix: str) -> None:
-    """Reject identifiers, dates and free text, whose values rarely repeat."""
-    if distinct > min(MAX_CATEGORIES, max(FEW_VALUES, rows // 2)):
+    if has_too_many_values(distinct, rows):
         raise ConfigError(
             f"has {distinct} distinct values in the {rows} rows of column "
             f"{quote(name)}, too many for categories: {fix}"

@@ -44,7 +44,7 @@ Locate = Callable[[int], str]
 
 def is_absent(cell: str) -> bool:
     """Return whether a cell would be a missing value in a column of numbers."""
-    return is_missing(cell) or bool(PLACEHOLDER.fullmatch(cell))
+    return not cell.strip() or is_missing(cell) or bool(PLACEHOLDER.fullmatch(cell))
 
 
 def holds_numbers(cells: Sequence[str]) -> bool:
@@ -96,24 +96,28 @@ class Notation:
     assumption: str = ""
 
     def convert(
-        self, name: str, texts: Sequence[str], locate: Locate
+        self, name: str, texts: Sequence[str], locate: Locate, *, is_label: bool
     ) -> NDArray[np.float64]:
-        """Return the values of distinct cells of the column `name`.
+        """Return the values of distinct cells of the column `name`; NaN if missing.
 
         Raises
         ------
         ConfigError
-            If a cell is missing, is not a number, or is ambiguous.
+            If a cell is not a number, or is ambiguous.
         """
         number_format, decimal = self._column_format(texts), self.format.decimal or "."
-        values = np.empty(len(texts))
+        values = np.full(len(texts), np.nan)
         for index, text in enumerate(texts):
+            if is_absent(text):
+                continue
             if "_" in text:  # `float` would read the age group 18_24 as 1824
-                raise self._error(name, text, locate(index))
+                raise self._error(name, text, locate(index), is_label=is_label)
             try:
                 values[index] = float(number_format.normalize(text))
             except ValueError:
-                raise self._error(name, text, locate(index)) from None
+                raise self._error(
+                    name, text, locate(index), is_label=is_label
+                ) from None
             if text[0] in "-+\N{MINUS SIGN}" and is_grouped(text, decimal):
                 self.signed_groups = True
         return values
@@ -123,6 +127,7 @@ class Notation:
         known = self.format
         if known.grouped or self.assumption or not known.decimal:
             return known
+        texts = [text for text in texts if not is_absent(text)]
         shown = NumberFormat.infer(texts)
         plain = (text.lstrip("-+") for text in texts if not AMBIGUOUS.fullmatch(text))
         integers = all(len(text) <= 3 and text.isdecimal() for text in plain)
@@ -130,9 +135,9 @@ class Notation:
         proven = shown.grouped and shown.decimal == known.decimal
         return replace(known, grouped=proven or integers)
 
-    def _error(self, name: str, text: str, position: str) -> ConfigError:
-        if is_absent(text):
-            return missing_value_error(name, position, text)
+    def _error(
+        self, name: str, text: str, position: str, *, is_label: bool
+    ) -> ConfigError:
         decimal = self.format.decimal
         if AMBIGUOUS.fullmatch(text):
             return ambiguous_number_error(name, text, position)
@@ -144,22 +149,14 @@ class Notation:
                 "all numbers with one decimal mark, or correct problem.decimal"
             )
         else:
+            other = ", or set problem.label" if is_label else " or problem.drop"
             fault = (
                 "is not a finite number: write a number without a unit, or add the "
-                "column to problem.categorical or problem.drop"
+                f"column to problem.categorical{other}"
             )
         return ConfigError(
             f"has {quote(text)} at {position} in column {quote(name)}, which {fault}"
         )
-
-
-def missing_value_error(name: str, position: str, cell: str = "") -> ConfigError:
-    """Return the error for a missing value, which may be spelled as `cell`."""
-    spelling = f" ({quote(cell)})" if cell else ""
-    return ConfigError(
-        f"has a missing value{spelling} at {position} in column {quote(name)}: fill in "
-        "all missing values, delete their rows, or add their columns to problem.drop"
-    )
 
 
 def ambiguous_number_error(name: str, text: str, position: str) -> ConfigError:
@@ -202,7 +199,7 @@ class MarkSurvey:
                     self._padded[name] = text, locate(index)
             elif text.lstrip("-+").isdecimal():
                 self._with_integers.add(name)
-            elif not self.format.grouped:
+            elif not (self.format.grouped or is_absent(text)):
                 self._with_fractions.add(name)
                 self._may_be_dates &= bool(DAY_AND_MONTH.fullmatch(text))
                 shown = NumberFormat.infer([text])

@@ -10,7 +10,14 @@ import numpy as np
 from dsgd_bench.arrays import rng
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import formats
-from dsgd_bench.problems.datafiles import columns, reading, samples, table, text_stream
+from dsgd_bench.problems.datafiles import (
+    cleaning,
+    columns,
+    reading,
+    samples,
+    table,
+    text_stream,
+)
 from dsgd_bench.problems.datafiles.detection import Format
 from dsgd_bench.problems.datafiles.settings import FileSettings, Reading
 from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
@@ -48,6 +55,8 @@ def read_samples(
         settings.scaling == "auto" and kind != "libsvm"
     )
     training = rows - held_out
+    for index in range(len(parsed)):
+        parsed[index] = cleaning.fill_missing(parsed[index], order[:training])
     encoded = samples.encode(parsed, order, training, dtype, standardize=standardize)
     peak = reading.peak_bytes(kind, source_bytes, encoded) + origin.buffer_bytes
     libraries = reading.LIBRARY_BYTES.get(kind, 0)
@@ -59,7 +68,7 @@ def read_samples(
 def _read_columns(
     path: Path, kind: Format, settings: FileSettings, dtype: np.dtype[Any]
 ) -> Table:
-    """Return a table whose columns are finite numbers or sorted categories."""
+    """Return a table whose columns are numbers or sorted categories."""
     if kind != "csv" and (settings.separator or settings.header != "auto"):
         raise ConfigError(
             "is not a CSV file: remove problem.separator and problem.header"
@@ -72,9 +81,7 @@ def _read_columns(
     content = columns.select_declared_categories(content, settings)
     if content.notation is None:
         content = replace(content, notation=columns.find_notation(content, settings))
-    label = columns.parse_label(content, settings)
-    features = [columns.parse_feature(content, c, settings) for c in content.features]
-    content = replace(content, features=features, label=label)
+    content = cleaning.clean_table(content, settings)
     if kind == "csv":
         columns.check_total_row(content)
     return content

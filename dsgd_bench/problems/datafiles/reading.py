@@ -4,6 +4,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from dsgd_bench.problems.datafiles import column_kinds
+from dsgd_bench.problems.datafiles.cleaning import MISSING_CLASSES
+from dsgd_bench.problems.datafiles.columns import count_missing
 from dsgd_bench.problems.datafiles.detection import Format
 from dsgd_bench.problems.datafiles.notation import MARK_NAMES
 from dsgd_bench.problems.datafiles.samples import LabeledSamples
@@ -50,6 +53,17 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
             f"the label is the last column, {label.name!r} ({task}); problem.label "
             "selects another"
         )
+    if dropped := table.origin.dropped_label:
+        assumptions.append(
+            f"warning: {dropped!r} is in problem.drop, so {label.name!r} has become "
+            "the label; name the label with problem.label"
+        )
+    if isinstance(label, TextColumn) and label.name not in settings.categorical:
+        assumptions += [
+            f"the label {text!r} is read as a class; empty these cells if it is missing"
+            for text in label.texts
+            if text.lower() in MISSING_CLASSES
+        ]
     if number:
         mark, other = ".," if "." in number else ",."
         assumptions.append(
@@ -57,7 +71,15 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
             f'problem.decimal = "{other}" if the {MARK_NAMES[mark]} separates thousands'
         )
     for column in table.features:
-        if isinstance(column, NumberColumn) and counts_rows(column):
+        if isinstance(column, TextColumn):
+            is_declared = column.name in settings.categorical
+            if not is_declared and column_kinds.are_dates(column.texts):
+                assumptions.append(
+                    f"warning: each of the {len(column.texts):,} dates in column "
+                    f"{column.name!r} is a feature; add it to problem.drop, or to "
+                    "problem.categorical if that is intended"
+                )
+        elif column_kinds.is_identifier(column):
             assumptions.append(
                 f"column {column.name!r} numbers the rows, but is used as a feature; "
                 "add it to problem.drop if it is an identifier"
@@ -67,11 +89,16 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
 
 def _describe(column: Column) -> str:
     if isinstance(column, TextColumn):
-        listed = list_names(column.texts, MAX_LISTED_VALUES)
+        listed = list_names(
+            [text or "(missing)" for text in column.texts], MAX_LISTED_VALUES
+        )
         return f"{len(column.texts):,} categories: {listed}"
     values = column.values
     count = f"{values[0].size:,} " if values.ndim > 1 else ""
-    text = f"{count}numbers from {float(values.min()):.7g} to {float(values.max()):.7g}"
+    low, high = float(np.nanmin(values)), float(np.nanmax(values))
+    text = f"{count}numbers from {low:.7g} to {high:.7g}"
+    if missing := count_missing(column):
+        text += f"; {missing:,} missing"
     return text + "; it counts the rows, so consider problem.drop" * counts_rows(column)
 
 

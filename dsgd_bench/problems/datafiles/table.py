@@ -93,6 +93,12 @@ class Origin:
         Whether release 7fa615a9 also gave other samples.
     assumptions : tuple of str
         The reader's choices that neither the file nor the settings determine.
+    unusable : tuple of (str, str)
+        The name of each column that cannot be a feature, and the reason.
+    obstacles : tuple of str
+        The error of each column that could not be read.
+    dropped_label : str
+        See `find_dropped_label`.
     """
 
     dialect: str = ""
@@ -103,6 +109,9 @@ class Origin:
     categorical: tuple[str, ...] = ()
     corrected: bool = False
     assumptions: tuple[str, ...] = ()
+    unusable: tuple[tuple[str, str], ...] = ()
+    obstacles: tuple[str, ...] = ()
+    dropped_label: str = ""
 
 
 def counted_row(index: int) -> str:
@@ -149,6 +158,14 @@ class Table:
             f"has {quote(cell)} at {self.locate(row)} in column {quote(name)}, which "
             f"{fault}"
         )
+
+
+def join_obstacles(obstacles: Sequence[str]) -> ConfigError:
+    """Return one error with the messages of all faulty columns."""
+    if len(obstacles) == 1:
+        return ConfigError(obstacles[0])
+    listed = (f"({number}) It {text}" for number, text in enumerate(obstacles, 1))
+    return ConfigError(f"needs {len(obstacles)} changes. {'. '.join(listed)}")
 
 
 def default_names(count: int) -> list[str]:
@@ -210,6 +227,12 @@ def select_columns(
     if names.count(names[label]) > 1:
         raise ConfigError(f"has two columns named {quote(names[label])}: rename one")
     return [k for k in kept if k != label], label
+
+
+def find_dropped_label(names: Sequence[str], settings: FileSettings) -> str:
+    """Return the last column's name if it is dropped, and no label is named."""
+    last = next(filter(None, reversed(names)), "")
+    return last if last in settings.drop and not settings.label else ""
 
 
 def reject_column_settings(settings: FileSettings, kind: str) -> None:

@@ -201,10 +201,6 @@ def lines(row, count=50):
     ("text", "keys", "message"),
     [
         *(
-            (lines(lambda k, m=m: f"{m if k % 5 else k},{k % 2}"), {}, "missing value")
-            for m in (".", "..", "--", "\\N")
-        ),
-        *(
             (
                 lines(lambda k, f=f: f"{k % 7}.5,{f.format(k % 25)}"),
                 {},
@@ -308,8 +304,8 @@ def test_late_rows_decide_like_early_ones(read, monkeypatch):
     assert columns["n"] == [1250] * 150 + [1000.5]
     assert columns["kind"] == ["0"] * 40 + ["w"] * 111
     assert columns["y"] == [*range(100, 250), 7]
-    with pytest.raises(ConfigError, match='missing value at row 154 in column "y"'):
-        read(text + "1.000,5;w;;\n", drop=("note",))
+    with pytest.raises(ConfigError, match='"x" at row 154 in column "y"'):
+        read(text + "1.000,5;w;;x\n", drop=("note",))
 
 
 def test_a_changed_reading_changes_the_trial_id(tmp_path, monkeypatch):

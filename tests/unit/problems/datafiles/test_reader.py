@@ -107,8 +107,6 @@ def test_parquet_is_read_without_its_index(load):
 
     unused = pd.Categorical(Y, ["unused", *SPECIES])
     assert_is_the_sample(load(parquet(a=X[:, 0], b=X[:, 1], kind=unused)))
-    with pytest.raises(ConfigError, match='missing value at row 2 in column "a"'):
-        load(parquet(a=[1.0, None, 2.0], y=[0, 1, 0]))
     with pytest.raises(ConfigError, match=r'type "list.* column "a".*problem\.drop'):
         load(parquet(a=[[1], [2]], y=[0, 1]))
     with pytest.raises(ConfigError, match="cannot be read"):
@@ -260,12 +258,7 @@ def test_libsvm_is_recognized_and_not_scaled(load):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (CSV + "\n# c\n1,,iris\n", 'missing value at row 28 in column "b"'),
-        (CSV + "NA,1,iris\n", r'missing value \("NA"\) at row 26 in column "a"'),
-        (CSV + "nan,1,iris\n", 'missing value .* at row 26 in column "a"'),
-        (CSV + "1,1,\n", 'missing value at row 26 in column "kind"'),
-        ("?,1,iris\n" + BODY, 'missing value .* at row 1 in column "column1"'),
-        (labeled([0, 1, "NA"]), 'missing value .* at row 4 in column "y"'),
+        (CSV + "1,1,\n# c\n1,x,iris\n", '"x" at row 28 in column "b"'),
         (CSV + "1,2 kg,iris\n", '"2 kg" at row 26 in column "b", which is not a'),
         ("a,y\n5%,0\n6%,1\n", '"5%" at row 2 in column "a"'),
         (CSV + "inf,1,iris\n", 'at row 26 in column "a", which is not finite'),
