@@ -26,6 +26,7 @@ QUICK = (
     "algorithms/test_contracts.py",
     "algorithms/test_dasgd.py",
     "algorithms/test_end_to_end.py",
+    "algorithms/test_equal_trainings.py",
     "algorithms/test_odsgd.py",
     "algorithms/test_sgp.py",
     "integration/cli/test_run.py",

@@ -3,12 +3,19 @@
 Grid times are 2^(k/64) seconds for all integers k, about 1.1 % apart. The grid does not
 depend on the algorithm, the budget or the machine, so ranks agree on it without
 communicating, and its relative resolution is the same for fast and slow algorithms.
+
+Which steps fall on the grid depends on the timing, and one step can decide whether a
+curve stays at the target. The running average of a synchronous algorithm is therefore
+read only at grid steps, so that equal trainings are judged by the same models.
 """
 
 import math
 
 TIMES_PER_OCTAVE = 64
 """Number of grid times per doubling of time."""
+
+STEPS_PER_OCTAVE = 24
+"""Number of grid steps per doubling; few enough for a grid time between any two."""
 
 
 def time_at(index: int) -> float:
@@ -20,6 +27,14 @@ def index_after(seconds: float) -> int:
     """Return the index of the first grid time at or after a positive time."""
     index = round(math.log2(seconds) * TIMES_PER_OCTAVE)
     return index + (time_at(index) < seconds)
+
+
+def is_grid_step(step: int) -> bool:
+    """Return whether a step is 0 or the first at or after some 2^(k/24)."""
+    if step < 2:
+        return True
+    index = math.floor(math.log2(step) * STEPS_PER_OCTAVE)
+    return index > math.log2(step - 1) * STEPS_PER_OCTAVE
 
 
 def time_after(seconds: float) -> float:

@@ -116,7 +116,8 @@ def compute(
     """Return the time to target of a trace, given its variables by name."""
     interpolate = interpolate and not trial.measure.evaluate_every
     first = _time_of_crossing(arrays, trial, _first_index, interpolate)
-    sustained = _time_of_crossing(arrays, trial, sustained_index, interpolate)
+    find = partial(sustained_index, strict=trial.measure.average_window > 0)
+    sustained = _time_of_crossing(arrays, trial, find, interpolate)
     return structs.replace(first, sustained=sustained)
 
 

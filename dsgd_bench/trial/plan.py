@@ -23,7 +23,7 @@ from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.resuming import StartingPoint
 from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
-from dsgd_bench.trial.scoring.evaluation import TimedModel
+from dsgd_bench.trial.scoring.evaluation import TimedModel, uses_grid_steps
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.segments import Segment, SegmentResult
 from dsgd_bench.trial.worker import Recorder
@@ -188,6 +188,8 @@ class SegmentPlan:
             target_loss=self._trial.measure.target_loss,
             duration=budget.seconds if by_time else None,
             scarce=allowed.limited,
+            averaged=self._trial.measure.average_window > 0,
+            grid_steps=uses_grid_steps(self._trial),
         )
         if saved is not None:
             columns = dict(zip(COLUMN_NAMES, saved.rows.T, strict=True))

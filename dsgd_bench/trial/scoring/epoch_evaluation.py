@@ -93,7 +93,8 @@ class EpochEvaluation:
             return False
         times = self.table.time
         margins = average_margins(self._trial.measure, vars(self.table))
-        if (crossing := sustained_index(times, margins)) is None:
+        strict = self._trial.measure.average_window > 0
+        if (crossing := sustained_index(times, margins, strict=strict)) is None:
             return not np.isfinite(self.table.loss_of_mean[-1])
         return bool(times[-1] >= HOLD_FACTOR * times[crossing])
 

@@ -134,6 +134,18 @@ class EvaluationSettings(Struct, frozen=True):
         )
 
 
+def uses_grid_steps(trial: Trial) -> bool:
+    """Return whether only the models of `grid.is_grid_step` are evaluated.
+
+    All ranks must count the same steps, which servers and re-formed workers do not.
+    """
+    algorithm = ALGORITHMS[trial.algorithm.kind]
+    servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
+    in_lockstep = algorithm.end_together or trial.ranks == 1
+    counts_alike = in_lockstep and not servers and not trial.failures.reforms
+    return trial.measure.average_window > 0 and counts_alike
+
+
 class _Candidate(Struct, frozen=True):
     """A time at which some model has changed.
 
@@ -195,7 +207,7 @@ def evaluate(
             evaluator,
             cheap=not settings.limits.sample,
             all_reduce_seconds=settings.all_reduce_seconds,
-            smooth=settings.limits.is_smooth,
+            smooth=settings.measure.average_window > 0,
         )
         ends, start = set(curve), 0
         for point in points:

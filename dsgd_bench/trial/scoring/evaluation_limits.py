@@ -26,9 +26,6 @@ BISECTION_EVALUATIONS = 10
 SAMPLED_LOCAL_POINTS = 2
 """Curve points at which workers' local models are evaluated, if they are limited."""
 
-MIN_SMOOTH_WINDOW = 0.05
-"""Least ``measure.average_window`` with which the loss curve counts as smooth."""
-
 EXACT_WORKERS, SAMPLED_WORKERS = 64, 8
 """Approximate number of simulated workers evaluated with exact and sampled losses."""
 
@@ -45,15 +42,12 @@ class EvaluationLimits(Struct, frozen=True):
         the workers' local models are evaluated.
     workers : int
         Approximate number of simulated workers whose local models are evaluated.
-    is_smooth : bool
-        Whether the curve has so little noise that bisection finds its crossing.
     """
 
     sample: int = 0
     points: float = math.inf
     local_points: float = math.inf
     workers: int = EXACT_WORKERS
-    is_smooth: bool = False
 
     def intervals(self, measure: MeasureSpec) -> int:
         """Return the number of equal intervals between the points of the loss curve."""
@@ -81,7 +75,8 @@ def choose_limits(
     """Return the evaluation limits of a trial.
 
     Evaluation is unrestricted if the study requests that, if the loss has a closed
-    form, or if the evaluation sample omits no data and the curve is noisy.
+    form, or if the evaluation sample omits no data. In the last case, running averages
+    get few local points, since they hardly differ from their mean.
 
     Parameters
     ----------
@@ -96,8 +91,8 @@ def choose_limits(
         return EvaluationLimits()
     held = evaluated_held_out(problem, measure.sample)
     if problem.samples <= measure.sample and held == problem.held:
-        if measure.average_window >= MIN_SMOOTH_WINDOW:
-            return EvaluationLimits(local_points=SAMPLED_LOCAL_POINTS, is_smooth=True)
+        if measure.average_window:
+            return EvaluationLimits(local_points=SAMPLED_LOCAL_POINTS)
         return EvaluationLimits()
     passes = (
         PASSES_PER_GRADIENT

@@ -29,6 +29,7 @@ from dsgd_bench.trial.scoring.evaluation import (
     copy_to_local,
     metric_sign,
     store_local,
+    uses_grid_steps,
 )
 from dsgd_bench.trial.scoring.evaluation_limits import choose_limits
 from dsgd_bench.trial.scoring.model_saver import ModelSaver
@@ -124,6 +125,7 @@ class LiveEvaluation:
             np.zeros(ranks, np.int64),
         )
         self._capacity = frame_capacity(trial, problem)
+        self._uses_grid_steps = uses_grid_steps(trial)
         self._search_limit = search_limit
         self.may_end_early = measure.stop_at_target or search_limit is not None
         self._diverged = False
@@ -139,13 +141,15 @@ class LiveEvaluation:
             self,
             cheap=not self._limits.sample,
             all_reduce_seconds=settings.all_reduce_seconds,
-            smooth=self._limits.is_smooth,
+            smooth=measure.average_window > 0,
         )
 
     def record(
         self, rank: int, x: Array, steps: int, time: float, *_unused: float
     ) -> bool:
         """Store the model that a rank has yielded; return False, as no time passes."""
+        if self._uses_grid_steps and not grid.is_grid_step(steps):
+            return False
         if time > self._due:
             self._pass_grid_time(time)
         self._time, latest = time, self._latest

@@ -35,6 +35,9 @@ NEAR_TARGET_BOOST = 8.0
 NEAR_TARGET = (0.85, 1.3)
 """Range of the smoothed loss, relative to the target loss, that counts as near."""
 
+NEAR_AVERAGED_TARGET = (0.85, 3.0)
+"""The range for a running average, whose loss is below that of the mini-batches."""
+
 SMOOTHING = 10.0
 """The mini-batch loss is averaged over about the last 1/`SMOOTHING` of all steps."""
 
@@ -82,9 +85,13 @@ class Snapshots:
     scarce : bool
         Whether memory limits the capacity. No subgrid coarser than the powers of two is
         then preferred, so that the few snapshots cover the end of the run evenly.
+    averaged : bool
+        Whether the models are running averages.
+    grid_steps : bool
+        Whether only the models of `grid.is_grid_step` are kept.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 (independent keyword options)
         self,
         like: Array,
         capacity: int,
@@ -92,6 +99,8 @@ class Snapshots:
         target_loss: float | None = None,
         duration: float | None = None,
         scarce: bool = False,
+        averaged: bool = False,
+        grid_steps: bool = False,
     ) -> None:
         self._memory = np.zeros((capacity, like.size), like.dtype)
         if self._memory.nbytes <= EXTRA_BYTES:
@@ -102,7 +111,9 @@ class Snapshots:
         self._index, self._due = -(2**COARSEST_LEVEL), -math.inf
         self._loss = 0.0
         target = math.nan if target_loss is None else target_loss
-        self._near = (NEAR_TARGET[0] * target, NEAR_TARGET[1] * target)
+        low, high = NEAR_AVERAGED_TARGET if averaged else NEAR_TARGET
+        self._near = (low * target, high * target)
+        self._grid_steps = grid_steps
         # At least TIMES_PER_OCTAVE sqrt(duration) / p snapshots have priority > p, if
         # steps are short; an eighth of that leaves room for runs with few steps.
         self._min_priority = (
@@ -133,6 +144,8 @@ class Snapshots:
         """
         if steps and not math.isnan(loss):
             self._loss += min(1.0, SMOOTHING / steps) * (loss - self._loss)
+        if self._grid_steps and not grid.is_grid_step(steps):
+            return False
         if time > self._due:
             snapshot = self._newest = self._allocate(time)
         elif spent <= REFRESH_FRACTION * time:

@@ -11,8 +11,6 @@ After a crossing, the search follows the curve until the crossing has held
 (`trace.sustained`): at every point if evaluation is cheap, and otherwise at the ends of
 the blocks. If the crossing does not hold, the search goes on.
 
-The curve of a running average is smooth, so it is never scanned.
-
 The search never looks back by more than one block, so the simulator can run it while a
 trial is in progress.
 """
@@ -75,9 +73,13 @@ class _CurveSearch:
     """
 
     def __init__(
-        self, margins: Callable[[Sequence[EvaluationPoint]], list[float]], batch: int
+        self,
+        margins: Callable[[Sequence[EvaluationPoint]], list[float]],
+        batch: int,
+        *,
+        strict: bool,
     ) -> None:
-        self._evaluate, self._batch = margins, batch
+        self._evaluate, self._batch, self._strict = margins, batch, strict
         self._known: dict[EvaluationPoint, float] = {}
         self._history: list[float] = []
         self.crossing: EvaluationPoint | None = None
@@ -111,7 +113,9 @@ class _CurveSearch:
         self._history = [*self._history[:-1], self.margin(block[-1])]
         points = sorted(point for point in self._known if point >= self.crossing)
         index = sustained_index(
-            [point.time for point in points], [self._known[point] for point in points]
+            [point.time for point in points],
+            [self._known[point] for point in points],
+            strict=self._strict,
         )
         self.crossing = None if index is None else points[index]
         if self.crossing is not None:
@@ -145,7 +149,7 @@ class TargetSearch:
         Time needed to compute the average model. The median worker is searched only
         until this long after the average model has met the target.
     smooth : bool
-        Whether a scan is unnecessary, although it would be cheap.
+        Whether the models are running averages, whose crossing must hold strictly.
     """
 
     def __init__(
@@ -156,10 +160,12 @@ class TargetSearch:
         all_reduce_seconds: float,
         smooth: bool = False,
     ) -> None:
-        self._average = _CurveSearch(evaluator.average_margins, evaluator.batch)
-        self._workers = _CurveSearch(evaluator.worker_margins, 1)
+        self._average = _CurveSearch(
+            evaluator.average_margins, evaluator.batch, strict=smooth
+        )
+        self._workers = _CurveSearch(evaluator.worker_margins, 1, strict=smooth)
         self._cheap, self._all_reduce_seconds = cheap, all_reduce_seconds
-        self._smooth, self._scans = smooth, cheap and not smooth
+        self._watches_closely = cheap and smooth  # its loss curve omits the workers
         self._block_start = self._workers_seen = -math.inf
         self._workers_lead = False
         self._raced: EvaluationPoint | None = None
@@ -180,13 +186,13 @@ class TargetSearch:
         """Search the next block, which starts at the last point of the previous one."""
         self._block_start = block[-1].time
         if self._average.crossing is None:
-            self._average.search(block, scan=self._scans)
+            self._average.search(block, scan=self._cheap)
         crossing = self._average.crossing
         self._search_workers(block)
-        self._average.follow(block, scan=self._scans)
+        self._average.follow(block, scan=self._cheap)
         if self._average.crossing not in (None, crossing):
             self._search_workers(block)
-        self._workers.follow(block, scan=self._scans)
+        self._workers.follow(block, scan=self._cheap)
 
     def _search_workers(self, block: Sequence[EvaluationPoint]) -> None:
         if self._workers.crossing is not None:
@@ -200,10 +206,11 @@ class TargetSearch:
         """Follow the median worker, which is rarely better than the average model."""
         end = block[-1]
         is_due = end.time >= WORKERS_RATIO * self._workers_seen
-        if is_due or self._workers_lead or (self._smooth and self._average.is_close()):
+        is_close = self._watches_closely and self._average.is_close()
+        if is_due or is_close or self._workers_lead:
             self._workers_seen = end.time
             self._workers_lead = self._workers.margin(end) < self._average.margin(end)
-            self._workers.search(block, scan=self._scans and self._workers_lead)
+            self._workers.search(block, scan=self._cheap and self._workers_lead)
 
     def _race_workers(
         self, block: Sequence[EvaluationPoint], crossing: EvaluationPoint
@@ -211,11 +218,11 @@ class TargetSearch:
         """Search the median worker until the final all-reduce would have ended."""
         if crossing in block:
             before = block[: block.index(crossing) + 1]
-            self._workers.search(before, scan=self._scans and self._workers_lead)
+            self._workers.search(before, scan=self._cheap and self._workers_lead)
             block = block[len(before) - 1 :]
         deadline = crossing.time + self._all_reduce_seconds
         last = bisect.bisect_left(block, deadline, key=lambda point: point.time)
         if self._workers.crossing is None:
-            self._workers.search(block[: last + 1], scan=self._scans)
+            self._workers.search(block[: last + 1], scan=self._cheap)
         if last < len(block):
             self._raced = crossing

@@ -1,6 +1,7 @@
 """Saved PyTorch models, the Hugging Face example, and workloads in `recommend`."""
 
 import shutil
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -64,7 +65,9 @@ def tables(tmp_path, monkeypatch):
 
 
 @pytest.mark.ci
-def test_frozen_and_tied_parameters_and_buffers_give_the_reported_loss(tables):
+@pytest.mark.parametrize("window", [0.0, 0.5])
+def test_frozen_and_tied_parameters_and_buffers_give_the_reported_loss(tables, window):
+    tables["measure"]["average_window"] = window
     results = db.simulate(tables, progress=False)
     ((name, models),) = results.models.items()
     code = {}
@@ -78,6 +81,29 @@ def test_frozen_and_tied_parameters_and_buffers_give_the_reported_loss(tables):
     loss = torch.nn.functional.cross_entropy(outputs["final"], labels).item()
     assert loss == pytest.approx(results.traces[name]["loss_of_mean"][-1], rel=1e-5)
     assert code["accuracy"](outputs["target"], labels) >= 0.8
+
+
+@pytest.mark.parametrize("optimizer", ["adamw", "torch.optim:AdamW"])
+def test_a_running_average_gets_its_own_batch_norm_statistics(tables, optimizer):
+    code = WORKLOAD.replace("layers[0].requires_grad_", "layers[2].requires_grad_")
+    Path("mine.py").write_text(code)
+    tables["optimizer"] = {"kind": optimizer, "lr": 0.1}
+    losses, states = [], []
+    for window in (0.0, 1.0):
+        tables["measure"]["average_window"] = window
+        results = db.simulate(tables, results=f"window-{window}", progress=False)
+        ((name, models),) = results.models.items()
+        losses.append(results.traces[name]["loss"])
+        states.append(safetensors.load_file(models["final"]))
+    np.testing.assert_array_equal(*losses)
+    plain, averaged = states
+    assert torch.equal(plain["2.weight"], averaged["2.weight"])  # frozen
+    namespace = {}
+    exec(code, namespace)
+    inputs, _ = namespace["samples"]()
+    mean = (inputs @ averaged["0.weight"].T + averaged["0.bias"]).mean(0)
+    torch.testing.assert_close(averaged["1.running_mean"], mean)
+    assert not torch.allclose(plain["1.running_mean"], mean, atol=0.005)
 
 
 def test_tune_sweeps_an_argument_with_a_target_on_the_metric(tables):

@@ -12,3 +12,8 @@ def test_grid_time_rounds_to_itself(index):
     time = grid.time_at(index)
     assert grid.index_after(time) == index
     assert grid.index_after(math.nextafter(time, math.inf)) == index + 1
+
+
+def test_grid_steps_are_the_rounded_powers():
+    powers = {math.ceil(2 ** (k / 24)) for k in range(24 * 12 + 1)}
+    assert set(filter(grid.is_grid_step, range(2**12 + 1))) == {0} | powers

@@ -106,3 +106,12 @@ def test_search_evaluates_points_that_decide_crossing(noise):
         assert HOLD_FACTOR * time <= TIMES[seen[-1]] < 2 * time
         found.append(time == TIMES[sustained_index(TIMES, margins)])
     assert np.mean(found) >= 0.9
+
+
+@pytest.mark.parametrize(
+    ("pattern", "expected"),
+    [("-+++-+++", 5), ("-++++++-", None), ("-+" + "+" * 40 + "-", 1)],
+)
+def test_a_strict_crossing_allows_no_return_while_it_is_held(pattern, expected):
+    margins = [-1.0 if sign == "+" else 1.0 for sign in pattern]
+    assert sustained_index(TIMES[: len(pattern)], margins, strict=True) == expected
