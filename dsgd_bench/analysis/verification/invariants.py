@@ -535,6 +535,8 @@ def _check_time_to_target(
     expected = compute(arrays, context.trial, interpolate=stored.interpolated)
     if stored.sustained is None:  # a trace of an earlier version
         expected = structs.replace(expected, sustained=None)
+    if stored.spacing is None:
+        expected = expected.without_noise()
     return CheckResult(
         "time to target",
         passed=stored == expected,
