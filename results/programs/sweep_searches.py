@@ -31,7 +31,7 @@ from dsgd_bench.config.study import read_study
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study.stacked.grid_search import Outcome, compare, search_grid
+from dsgd_bench.study.stacked.grid_search import compare, search_grid
 from dsgd_bench.study.stacked.runs import train
 
 SIZES = (8, 4, 2, 1, 16, 32, 64)
@@ -39,9 +39,6 @@ ACCUMULATIONS = (1, 2, 4, 8)
 
 SEEDS = range(FIRST_SEED, FIRST_SEED + 20)
 GRID_SEEDS, FINAL_SEEDS, BUDGET_SEEDS = SEEDS[:2], SEEDS[2:8], SEEDS[8:]
-
-MEDIAN_FACTOR, SLOWEST_FACTOR = 1.4, 1.2
-"""The least budget, as multiples of the median and the most epochs to the target."""
 
 HOPELESS_FACTOR, SHORT_FACTOR = 2.0, 1.2
 """Multiples of all-reduce's budget: the control, or DASGD on slow links, is hopeless if
@@ -137,13 +134,6 @@ def guess(task: Task, done: Sequence[Search]) -> tuple[tuple[float, float], floa
     return start, near.budget * growth**budget_power
 
 
-def choose_budget(outcomes: Sequence[Outcome]) -> float:
-    """Return the epochs within which other seeds will reach the target too."""
-    median = max(np.median(outcome.crossings) for outcome in outcomes)
-    slowest = max(max(outcome.crossings) for outcome in outcomes)
-    return float(max(MEDIAN_FACTOR * median, min(SLOWEST_FACTOR * slowest, 2 * median)))
-
-
 def search(task: Task, done: Sequence[Search]) -> Search:
     """Run one search; all-reduce with the same global batch must be `done`."""
     start, budget = guess(task, done)
@@ -156,7 +146,7 @@ def search(task: Task, done: Sequence[Search]) -> Search:
     trial = build_trial(task, budget, limit)
     result = search_grid(partial(train, trial), start, GRID_SEEDS, FINAL_SEEDS)
     best, checks = result.best, []
-    budget = choose_budget([best])
+    budget = best.budget
     if budget < math.inf:
         slowdowns = SLOWDOWNS if task.transfer_ratio == SMALL_RATIO else ()
         for slowdown in ({"kind": "none"}, *slowdowns):
@@ -164,7 +154,9 @@ def search(task: Task, done: Sequence[Search]) -> Search:
             setting = best.lr, best.momentum
             checks += compare(partial(train, check), [setting], BUDGET_SEEDS)
             print(" ", slowdown["kind"], np.sort(checks[-1].crossings).round(2))
-        best, budget = checks[0], min(choose_budget(checks), 2 * budget)
+        best, budget = checks[0], min(max(check.budget for check in checks), 2 * budget)
+    if task.kind == "independent":
+        budget = min(budget, limit)
     curves = [curve for outcome in result.outcomes + checks for curve in outcome.curves]
     samples = (
         sum(curve.epochs[-1] for curve in curves) * problems.make_for(trial).samples
@@ -174,7 +166,7 @@ def search(task: Task, done: Sequence[Search]) -> Search:
         lr=best.lr,
         momentum=best.momentum,
         budget=round(budget if checks else short, 1),
-        epochs=round(float(np.median(best.crossings)), 2),
+        epochs=round(best.median, 2),
         spread=round(best.spread, 3) if checks else 0.0,
         at_edge=result.at_edge,
         candidates=len(result.outcomes),

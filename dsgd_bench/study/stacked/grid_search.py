@@ -23,6 +23,9 @@ FINALISTS = 4
 HOLD_FACTOR = 1.1
 """A simulation ends at this multiple of the best setting's last crossing."""
 
+MEDIAN_FACTOR, SLOWEST_FACTOR = 1.4, 1.2
+"""The least budget, as multiples of the median and the most epochs to the target."""
+
 Train = Callable[..., list[Curve]]
 """`runs.train` for one trial."""
 
@@ -42,6 +45,17 @@ class Outcome:
     def crossings(self) -> list[float]:
         """The epochs to the target on each seed."""
         return [curve.crossing for curve in self.curves]
+
+    @property
+    def median(self) -> float:
+        """Their median; infinite if most seeds missed the target."""
+        return float(np.median(self.crossings))
+
+    @property
+    def budget(self) -> float:
+        """The epochs within which other seeds will reach the target too."""
+        slowest = min(SLOWEST_FACTOR * max(self.crossings), 2 * self.median)
+        return max(MEDIAN_FACTOR * self.median, slowest)
 
     @property
     def spread(self) -> float:
@@ -79,12 +93,14 @@ def compare(
     settings: Sequence[tuple[float, float]],
     seeds: Sequence[int],
     known_epochs: float = math.inf,
+    *,
+    hold: float = HOLD_FACTOR,
 ) -> list[Outcome]:
     """Train (rate, momentum) pairs until the best one, or a known one, has finished."""
 
     def find_end(curves: Sequence[Curve]) -> float:
         crossings = np.reshape([curve.crossing for curve in curves], (-1, len(seeds)))
-        return HOLD_FACTOR * min(known_epochs, float(crossings.max(axis=1).min()))
+        return hold * min(known_epochs, float(crossings.max(axis=1).min()))
 
     runs = [Run(*setting, seed) for setting in settings for seed in seeds]
     curves = iter(train(runs, find_end=find_end))
