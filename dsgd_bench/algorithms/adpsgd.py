@@ -85,6 +85,7 @@ def adpsgd(
         choose_partners(worker, graph, partner) as neighbors,
         create_replicas(worker.fabric, x, worker.update, worker.state) as replicas,
     ):
+        replicas.connect(neighbors)
         while True:
             yield x
             worker.gradient(x, out=g)

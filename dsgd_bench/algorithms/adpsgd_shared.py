@@ -86,6 +86,7 @@ def adpsgd_shared(
     ):
         replicas.use_locks(SharingLocks)
         replicas.fuse(create_fused_update(worker.fabric, worker.optimizer, x))
+        replicas.connect(neighbors, overlapped=True)
         while True:
             yield x
             with replicas.sharing(neighbors.draw()):

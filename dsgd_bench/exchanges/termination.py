@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import numpy as np
 
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.fabric.base import ANY_WORD, CollectiveResource, Fabric
 
 REPORT_FRACTION = 0.01
@@ -47,6 +48,7 @@ class TerminationCounters(CollectiveResource):
         self._limit, self.has_reached_limit = math.inf, False
         self._reported_at, self.latest_count = 0.0, (0.0, counted)
         self._poll_total: Callable[[], int | None] | None = None
+        connect_windows([self._words], [0, self.rank])
         fabric.barrier()
 
     def count(self, gradients: int, limit: float = math.inf) -> int:

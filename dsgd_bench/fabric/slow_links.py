@@ -295,6 +295,7 @@ class SlowWindow:
 
     def __init__(self, ports: SlowPorts, window: Window) -> None:
         self._ports, self._window = ports, window
+        self.connect = getattr(window, "connect", None)
         self._completes_at: dict[int, float] = {}
 
     @property

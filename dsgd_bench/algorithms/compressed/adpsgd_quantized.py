@@ -127,6 +127,7 @@ def adpsgd_quantized(
             worker.fabric, x, worker.update, state, word=word, theta=theta
         ) as replicas,
     ):
+        replicas.connect(neighbors)
         while True:
             yield x
             worker.gradient(x, out=g)

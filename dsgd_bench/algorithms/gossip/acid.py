@@ -131,6 +131,7 @@ def acid(
         kappa=default_kappa if kappa is None else kappa,
         alpha=alpha,
     ) as replicas:
+        replicas.connect(neighbors)
         while True:
             yield x
             worker.gradient(x, out=g)

@@ -84,6 +84,7 @@ def adpsgd_bipartite(
     with WaitFreeReplicas(
         worker.fabric, x, add_update, add_update, worker.state, accumulate=False
     ) as replicas:
+        replicas.connect(neighbors, overlapped=True)
 
         def communicate() -> None:
             replicas.take_over()

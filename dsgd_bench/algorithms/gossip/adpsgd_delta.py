@@ -71,6 +71,7 @@ def adpsgd_delta(x: Array, worker: Worker, *, graph: GraphName = "complete") -> 
     g = np.zeros_like(x)
     neighbors = worker.neighbors(graph)
     with LockFreeReplicas(worker.fabric, x, worker.update, worker.state) as replicas:
+        replicas.connect(neighbors)
         while True:
             yield x
             worker.gradient(x, out=g)

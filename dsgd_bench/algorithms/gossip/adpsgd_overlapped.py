@@ -73,6 +73,7 @@ def adpsgd_overlapped(
         choose_partners(worker, graph, partner) as neighbors,
         create_replicas(worker.fabric, x, worker.update, worker.state) as replicas,
     ):
+        replicas.connect(neighbors, overlapped=True)
         while True:
             yield x
             with replicas.averaging(neighbors.draw()):

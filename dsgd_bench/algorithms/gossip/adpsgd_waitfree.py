@@ -92,6 +92,7 @@ def adpsgd_waitfree(
     with WaitFreeReplicas(
         worker.fabric, x, add_update, add_update, worker.state, accumulate=accumulate
     ) as replicas:
+        replicas.connect(neighbors, overlapped=True)
 
         def communicate() -> None:
             replicas.take_over()

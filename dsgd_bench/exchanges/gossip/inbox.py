@@ -10,6 +10,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.gossip.ring_buffers import ONE, EdgeRingBuffers
 from dsgd_bench.fabric.base import ANY_WORD, Fabric
 from dsgd_bench.fabric.columns import CategoryTimers
@@ -55,6 +57,12 @@ class Inbox(EdgeRingBuffers):
         ]
         self._acknowledged_counts = dict.fromkeys(self.targets, 0)
         self._turn = 0
+
+    def connect(self, sender: CommunicationThread | None) -> None:
+        """Also connect the threads for the acknowledgments."""
+        super().connect(sender)
+        connect_windows([self._acknowledged], self.sources)
+        connect_windows([self._acknowledged], [self._rank], sender)
 
     def push(
         self,

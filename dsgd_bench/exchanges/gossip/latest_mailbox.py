@@ -63,6 +63,7 @@ class LatestMailbox(EdgeRingBuffers):
         self._outgoing, self._received = np.empty_like(x), np.empty_like(x)
         self._scratch = Scratch(x)
         self._overlapped = CommunicationThread(fabric)
+        self.connect(self._overlapped)
         for target in self.targets:
             self._send(target, x, (state or CheckpointState()).step)
         fabric.barrier()  # every rank now has the initial models of all its sources

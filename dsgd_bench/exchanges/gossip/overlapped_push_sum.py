@@ -98,6 +98,7 @@ class OverlappedPushSum(PushSumBase):
         self._inbox = self._open_inbox(graph, resume_steps)
         self._newest_stamp = {source: resume_steps[source] - 1 for source in sources}
         self._overlapped = CommunicationThread(fabric)
+        self._inbox.connect(self._overlapped if self._deferred else None)
         self._unsent: list[tuple[Array, int]] = []  # split off, not yet sent
         self._polled_at = 0.0
         self._step = 0

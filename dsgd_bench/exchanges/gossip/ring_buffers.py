@@ -16,7 +16,9 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.exchanges.connections import connect_windows
+from dsgd_bench.fabric.base import CollectiveResource, Fabric, Window, check_vector
 from dsgd_bench.fabric.columns import CategoryTimers
 
 ONE = np.ones(1, np.int64)
@@ -101,6 +103,15 @@ class EdgeRingBuffers(CollectiveResource):
         self._taken = [0] * source_count
         self._arrived = np.zeros(max(1, source_count), np.int64)
         self._stamp_out, self._stamp_in = np.zeros(1, np.int64), np.zeros(1, np.int64)
+
+    def connect(self, sender: CommunicationThread | None) -> None:
+        """Connect this thread for receiving, and `sender` or it for sending."""
+        windows = self._list_message_windows()
+        connect_windows(windows, self.targets, sender)
+        connect_windows(windows, [self._rank])
+
+    def _list_message_windows(self) -> list[Window]:
+        return [self._payloads, self._stamps, self._versions]
 
     def _window_length(self) -> int:
         """Return the number of elements in all slots of this rank."""

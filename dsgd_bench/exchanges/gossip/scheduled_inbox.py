@@ -24,7 +24,7 @@ from typing import NamedTuple
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.gossip.inbox import Inbox
 from dsgd_bench.exchanges.gossip.ring_buffers import ONE
-from dsgd_bench.fabric.base import BACK_OFF_SECONDS, Fabric
+from dsgd_bench.fabric.base import BACK_OFF_SECONDS, Fabric, Window
 from dsgd_bench.fabric.columns import CategoryTimers
 from dsgd_bench.graphs import Graph
 
@@ -110,6 +110,9 @@ class ScheduledInbox(Inbox):
         self._uploaded = like.copy() if self._bus and sources else None
         self._grant_credits()
         self._complete_credits()
+
+    def _list_message_windows(self) -> list[Window]:
+        return [self._payloads, self._versions]  # the schedule implies the stamps
 
     def _window_length(self) -> int:
         return count_slots(self._graph, self._rank) * self._stride

@@ -11,6 +11,7 @@ import numpy as np
 from dsgd_bench.arrays import Array, Scratch, blocks
 from dsgd_bench.arrays.mixing import scaled_difference
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.pairwise.replicas import STEP_UNIT, ReplicaBase, Update
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import CategoryTimers
@@ -57,6 +58,11 @@ class LockFreeReplicas(ReplicaBase):
                     break
                 self._ledger.counts["mixed_reads"] += 1
             self._changes_read = ended % STEP_UNIT
+
+    def connect(self, neighbors: object, *, overlapped: bool = False) -> None:
+        """Also connect to this rank's own replica, which is updated through RMA."""
+        super().connect(neighbors, overlapped=overlapped)
+        connect_windows([self._models], [self._rank])
 
     def apply(self, g: Array, out: Array) -> None:
         """Accumulate the update for `g` into the replica, then copy it to `out`."""

@@ -23,6 +23,8 @@ from typing import NamedTuple, Self
 import numpy as np
 
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.fabric.base import (
     ANY_WORD,
     BACK_OFF_SECONDS,
@@ -66,7 +68,7 @@ class MatchingSchedule(CollectiveResource):
         self, fabric: Fabric, partners: Sequence[int | None], state: CheckpointState
     ) -> None:
         self._fabric, self._rank, self._partners = fabric, fabric.rank, partners
-        self._has_partner = any(partner is not None for partner in partners)
+        self.ranks = sorted({partner for partner in partners if partner is not None})
         self._opened_at, self._shortest_averaging = fabric.now(), math.inf
         self._draws = 0
         # replaces the count of random draws, as the position in a sequence of neighbors
@@ -75,6 +77,10 @@ class MatchingSchedule(CollectiveResource):
         self._words.memory[ROUND] = self._saved_round.item()
         self._words.sync()
 
+    def connect(self, thread: CommunicationThread | None) -> None:
+        """Connect the thread that averages to the rounds of the partners."""
+        connect_windows([self._words], self.ranks, thread)
+
     def draw(self) -> Self | None:
         """Return the schedule in place of a partner, or None if there is no neighbor.
 
@@ -82,7 +88,7 @@ class MatchingSchedule(CollectiveResource):
         workers can advance its round.
         """
         self._draws += 1
-        return self if self._has_partner else None
+        return self if self.ranks else None
 
     def next_match(self) -> Match:
         """Return the next match, which can change unless the replica is locked."""

@@ -33,7 +33,7 @@ from dsgd_bench.exchanges.pairwise.replicas import (
     Replicas,
     Update,
 )
-from dsgd_bench.fabric.base import Fabric, VectorWindow
+from dsgd_bench.fabric.base import Fabric, VectorWindow, Window
 from dsgd_bench.fabric.columns import CategoryTimers
 
 PENDING_BOUND = 2
@@ -81,6 +81,9 @@ class QuantizedReplicas(Replicas):
         super().__init__(fabric, x, self._apply_gradient, state)
         self._model = x.copy() if on_gpu(x) else self._values
         self._update_model = update
+
+    def _list_windows(self) -> list[Window]:
+        return [*super()._list_windows(), self._full_models, self._published]
 
     def _create_window(self, x: Array) -> VectorWindow:
         """Open the remainder window, and two windows that other ranks rarely access."""

@@ -41,6 +41,7 @@ from dsgd_bench.exchanges.communication_thread import (
     CommunicationTask,
     CommunicationThread,
 )
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.integrity.replica_checksums import ReplicaChecksums
 from dsgd_bench.exchanges.pairwise.matching_schedule import MatchingSchedule
 from dsgd_bench.fabric.base import (
@@ -48,6 +49,7 @@ from dsgd_bench.fabric.base import (
     CollectiveResource,
     Fabric,
     VectorWindow,
+    Window,
     WordWindow,
     check_vector,
 )
@@ -175,6 +177,23 @@ class ReplicaBase(CollectiveResource):
 
     def _initialize_window(self, state: CheckpointState) -> None:
         """Initialize any window contents other than the model; a subclass hook."""
+
+    def connect(self, neighbors: object, *, overlapped: bool = False) -> None:
+        """Connect to the ranks that `neighbors` can draw, before the first step.
+
+        With `overlapped`, the helper thread averages. A user's own sampler need not
+        list its ``ranks``, which are then connected at their first average.
+        """
+        thread = self._overlapped if overlapped else None
+        ranks = getattr(neighbors, "ranks", ())
+        connect_windows(self._list_windows(), ranks, thread)
+        for locker in (thread, None):
+            connect_windows([self._words], [self._rank], locker)
+        if isinstance(neighbors, MatchingSchedule):
+            neighbors.connect(thread)
+
+    def _list_windows(self) -> list[Window]:
+        return [self._models, self._words]
 
     def average_with(self, neighbor: int | None) -> None:
         """Average this rank's replica with a neighbor's, if there is one."""

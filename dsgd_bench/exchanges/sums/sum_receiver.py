@@ -24,9 +24,11 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Array, copy, finish, on_gpu
 from dsgd_bench.arrays.dispatch import record_work
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.sums.sum_slots import MAX_SLOTS, SumSlots
 from dsgd_bench.fabric.base import ANY_WORD, Fabric, Wait
 from dsgd_bench.fabric.columns import CategoryTimers
+from dsgd_bench.graphs.base import AllOtherRanks
 
 POLL_SECONDS, MIN_POLL_SECONDS, POLLS_PER_STEP = 1e-3, 1e-4, 4
 """Longest and shortest interval at which the helper threads look for sums and
@@ -112,6 +114,8 @@ class SumReceiver:
         self._locks = [fabric.mutex() for _ in self._chunks[::per_stripe]]
         self._in_flight: deque[tuple[_IncomingSum, NDArray[Any], Wait]] = deque()
         self._thread, self._completer = (CommunicationThread(fabric) for _ in range(2))
+        windows = self._window, self.acknowledged
+        connect_windows(windows, AllOtherRanks(fabric.rank, fabric.size), self._thread)
         fabric.barrier()
         if fabric.size > 1:
             self._thread.begin(self._receive)

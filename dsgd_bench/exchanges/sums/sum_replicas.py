@@ -26,11 +26,13 @@ from dsgd_bench.arrays.summed_update import SummedVectors, summed_update
 from dsgd_bench.arrays.updates import ScratchPair
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.sums.sum_receiver import READY_WORD, SumReceiver
 from dsgd_bench.exchanges.sums.sum_slots import MAX_SLOTS, StagedSumSlots, SumSlots
 from dsgd_bench.exchanges.wire_format import sixteen_bit
 from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
 from dsgd_bench.fabric.columns import CategoryTimers
+from dsgd_bench.graphs.base import AllOtherRanks
 
 
 def create_sum_replicas(
@@ -105,6 +107,8 @@ class SumReplicas(CollectiveResource):
         self._is_due = False
         self._sender = CommunicationThread(fabric)
         self._receiver = SumReceiver(fabric, x, self._slots)
+        others = AllOtherRanks(fabric.rank, fabric.size)
+        connect_windows([self._receiver.announced], others, self._sender)
 
     def _create_slots(self, x: Array) -> SumSlots:
         if wire := sixteen_bit(self._fabric):

@@ -181,6 +181,7 @@ class MappedWindow:
 
     def __init__(self, window: VectorWindow, timer: StagingTimer) -> None:
         self._window, self._timer = window, timer
+        self.connect = getattr(window, "connect", None)
         self.memory = window.memory
         self._mapped = memory.MappedHostMemory(window.memory)
         self.local: NDArray[Any] = self._mapped.view

@@ -2,7 +2,7 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -127,8 +127,18 @@ class MpiWindow:
         if len(fabric.near) < fabric.size:
             self.flush = self._flush_requests
         self.sync: Callable[[], None] = self._win.Sync
+        self._lengths = lengths
+        self.connect = self._connect if fabric.node_ranks < fabric.size else None
         fabric.barrier()
         self._win.Lock_all(MPI.MODE_NOCHECK)
+
+    def _connect(self, ranks: Sequence[int]) -> None:
+        """Make this thread's connections to `ranks`, by reading one element of each."""
+        element = np.empty(1, self.memory.dtype)
+        for rank in ranks:
+            if self._lengths[rank]:
+                self.get(rank, slice(0, 1), element)
+                self._win.Flush(rank)
 
     def _check_shared_memory(self, nbytes: int) -> None:
         """Reject a window too large for shared memory, which would cause SIGBUS."""

@@ -166,7 +166,11 @@ def test_every_exchange_with_a_helper_thread_is_listed():
     }
     listed = {name for *_, names in EXCHANGES for name in names.split()}
     # these start a thread that runs only code of other files
-    assert starting - listed == {"communication_thread", "gossip/scheduled_push_sum"}
+    assert starting - listed == {
+        "communication_thread",
+        "connections",
+        "gossip/scheduled_push_sum",
+    }
 
 
 @pytest.mark.ci
