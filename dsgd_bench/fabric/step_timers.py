@@ -175,6 +175,8 @@ class StepTimers(StepValues):
         Returns the bytes sent and received by this host's network devices, or NaN.
     energy : callable
         Returns the energy used by this host in joules, or NaN.
+    paths : callable
+        Returns this host's counters of RDMA and of the kernel's traffic, by name.
     training : CategoryTimers
         Timers of the training thread. With 'other', they add up to the step time.
     overlapped : CategoryTimers
@@ -226,6 +228,7 @@ class StepTimers(StepValues):
     origin: float = 0.0
     rows: list[tuple[float, ...]] = field(default_factory=list)
     failure: Exception | None = None
+    paths: Callable[[], dict[str, float]] = dict
 
     def __post_init__(self) -> None:
         self.updating = UpdateTimer(self)
@@ -265,6 +268,7 @@ class StepTimers(StepValues):
         _reset_step_values(self)
         # a resumed run has lost the device readings from its original start
         self._devices_before = (NAN, NAN) if step else self.devices()
+        self._paths_before = {} if step else self.paths()
         self._energy_before = NAN if step else self.energy()
         self._step_started = self.free_since = self.now()
         self.origin = self._step_started - elapsed
@@ -318,6 +322,11 @@ class StepTimers(StepValues):
         """
         sent, received = self._drained_bytes()
         before, after = self._devices_before, self.devices()
+        # Counters are not read at one instant, so a difference of two may decrease.
+        paths = {
+            name: max(value - self._paths_before.get(name, NAN), 0.0)
+            for name, value in self.paths().items()
+        }
         staged = max(0.0, self._staged_at_step - self._staged_at_open)
         return ({"staging": staged} if self.staging else {}) | {
             "drain_bytes_out": sent,
@@ -325,6 +334,7 @@ class StepTimers(StepValues):
             "link_bytes_out": after[0] - before[0],
             "link_bytes_in": after[1] - before[1],
             "energy": self.energy() - self._energy_before,
+            **paths,
         }
 
     def record_transfer_check(self, *, is_intact: bool) -> None:

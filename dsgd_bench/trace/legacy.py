@@ -27,6 +27,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.columns import COLUMN_NAMES, OPTIONAL_COLUMNS
+from dsgd_bench.host.network_paths import PATH_COUNTERS
 from dsgd_bench.trace import staleness
 from dsgd_bench.trace.variables import (
     CPU_VARIABLES,
@@ -122,7 +123,12 @@ def with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
 
 def _add_optional_variables(arrays: Arrays, ranks: int) -> None:
     """Add the variables that a trace of any schema may omit."""
-    for name in {*CPU_VARIABLES, *MARKER_RANK_VARIABLES, "staging"} - arrays.keys():
+    for name in {
+        *CPU_VARIABLES,
+        *PATH_COUNTERS,
+        *MARKER_RANK_VARIABLES,
+        "staging",
+    } - arrays.keys():
         arrays[name] = np.full(ranks, np.nan)
     if arrays.keys().isdisjoint(SEGMENT_VARIABLES):
         for name in SEGMENT_VARIABLES:

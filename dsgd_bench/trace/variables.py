@@ -133,6 +133,24 @@ VARIABLES: dict[str, Variable] = {
         "byte",
         "bytes received by the host's network devices, measured like link_bytes_out",
     ),
+    "kernel_bytes_out": (
+        PER_RANK,
+        "byte",
+        "bytes that the host sent through the kernel, including IPoIB, measured like"
+        " link_bytes_out; NaN on one host",
+    ),
+    "rdma_bytes_out": (
+        PER_RANK,
+        "byte",
+        "bytes that the host sent over RDMA, measured like kernel_bytes_out; NaN unless"
+        " an active port counts them",
+    ),
+    "rdma_packets_out": (
+        PER_RANK,
+        "count",
+        "packets sent by the host's active RDMA ports that count no bytes, such as"
+        " Soft-RoCE; NaN if there are none",
+    ),
     "energy": (
         PER_RANK,
         "J",

@@ -16,6 +16,7 @@ from dsgd_bench.analysis.labels import target_label
 from dsgd_bench.analysis.metrics import node_traffic, step_time
 from dsgd_bench.analysis.metrics.blocked_time import BLOCKED_SPANS, BlockedMap
 from dsgd_bench.analysis.metrics.disturbance import find_disturbance
+from dsgd_bench.analysis.metrics.network_use import find_network
 from dsgd_bench.analysis.metrics.run_record import (
     SPANS,
     Curve,
@@ -247,6 +248,7 @@ def traffic_metrics(trace: "Trace") -> TrafficMetrics:
     started = float(trace["exchanges"][by_workers].sum())
     grouped = is_worker & (trace.trial.ranks_per_worker > 1)
     inter_node = node_traffic.inter_node_bytes(trace)
+    network = find_network(trace)
     return TrafficMetrics(
         model_bytes=trace.model_bytes,
         bytes_out=per_gradient("bytes_out", is_worker),
@@ -259,6 +261,8 @@ def traffic_metrics(trace: "Trace") -> TrafficMetrics:
         group_bytes=per_gradient("group_bytes", grouped),
         inter_node_bytes=None if inter_node is None else inter_node / gradients,
         server_drained=per_gradient("drain_bytes_out", ~is_worker),
+        network=network.name,
+        has_unused_rdma=network.has_unused_rdma,
     )
 
 

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.analysis.metrics.trace_metrics import MAX_EXACT_COUNT
 from dsgd_bench.errors import TraceError
+from dsgd_bench.host.network_paths import PATH_COUNTERS
 from dsgd_bench.trace.variables import (
     CPU_VARIABLES,
     MARKER_RANK_VARIABLES,
@@ -149,6 +150,7 @@ RULES: dict[str, ValueRule] = {
     "clock_error": ValueRule(),
     **dict.fromkeys(("drain_bytes_out", "drain_bytes_in"), ValueRule(required=False)),
     **dict.fromkeys(("link_bytes_out", "link_bytes_in"), ValueRule(required=False)),
+    **dict.fromkeys(PATH_COUNTERS, ValueRule(required=False)),
     "energy": ValueRule(required=False),
     **dict.fromkeys(("marker_sum", "marker_spread"), UNCONSTRAINED),
     **dict.fromkeys(("marker_tear", *MARKER_RANK_VARIABLES), MAGNITUDE),

@@ -127,6 +127,8 @@ class MpiFabric(Communicator):
         self.parts: list[MpiFabric] = []
         self._meter = energy.EnergyMeter()
         self.ledger = StepTimers(self.now, network_counters.read, self._meter.read)
+        if self.node_ranks < self.size:
+            self.ledger.paths = network_counters.read_paths
         self.offsets = [0.0] * self.size
         self.reach = frozenset({self.rank})
         self.transport = HostTransport("mpi", "default of the MPI library")

@@ -25,6 +25,7 @@ ALERT_KINDS = (
     "no-nccl",
     "nccl-sockets",
     "excess-traffic",
+    "unused-rdma",
 )
 
 

@@ -812,6 +812,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "obsolete-rule": check_obsolete_rule,
     "workload": check_workload,
     "diverged": check_diverged,
+    "unused-rdma": _adapt_check(resources.check_unused_rdma, "rows"),
     "loading": _adapt_check(resources.check_loading, "rows"),
     "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,

@@ -4,7 +4,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from statistics import median
 
+from dsgd_bench.analysis.metrics.gpu_path import NCCL, find_gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.host.network_paths import UNUSED_RDMA_REMEDY
 from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.report.tables.numbers import format_number, format_percent
 
@@ -93,6 +95,17 @@ def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:
         f" it ({worst.trial.algorithm}). That hides the differences in communication."
         f" {remedy}"
     )
+
+
+def check_unused_rdma(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if a host had an active RDMA port that MPI did not use."""
+    by_mpi = [run for run in runs if find_gpu_path(run) != NCCL]
+    if count := sum(run.traffic.has_unused_rdma for run in by_mpi):
+        yield (
+            f"In {count} of {len(runs)} runs, a host had an active RDMA port that MPI"
+            " did not use, so the ranking may be that of a slower network. To use it,"
+            f" {UNUSED_RDMA_REMEDY}."
+        )
 
 
 def check_excess_traffic(runs: Sequence[RunMetrics]) -> Iterator[str]:

@@ -123,3 +123,12 @@ def test_resumed_run_has_no_traffic_counts():
     timers = StepTimers(lambda: 0.0, lambda: (1.0, 1.0))
     timers.open(step=3, elapsed=1.0)
     assert math.isnan(timers.drained()["link_bytes_out"])
+
+
+@pytest.mark.parametrize(("step", "expected"), [(0, 20.0), (3, math.nan)])
+def test_paths_are_counted_from_the_start_of_the_clock(step, expected):
+    counters = {"rdma_bytes_out": 5.0}
+    timers = StepTimers(lambda: 0.0, paths=counters.copy)
+    timers.open(step=step)
+    counters["rdma_bytes_out"] += 20
+    assert timers.drained()["rdma_bytes_out"] == pytest.approx(expected, nan_ok=True)

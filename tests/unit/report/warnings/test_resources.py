@@ -93,3 +93,17 @@ def test_answer_states_the_excess_and_its_cause(algorithm, provenance, names_com
 )
 def test_weak_evidence_gives_no_warning(ratios, model_bytes):
     assert "links carried" not in print_answer("dasgd", ratios, model_bytes=model_bytes)
+
+
+@pytest.mark.parametrize("network", ["RDMA", "TCP"])
+def test_answer_warns_if_the_counters_show_an_unused_rdma_port(network):
+    trace = synthetic.make_trace(synthetic.make_trial("allreduce"))
+    trace["node_ranks"][:], trace["bytes_out"][:] = 1, 1e6
+    sent = 2 * trace["bytes_out"].sum(axis=1)
+    trace["rdma_bytes_out"][:] = sent if network == "RDMA" else 0
+    trace["kernel_bytes_out"][:] = sent if network == "TCP" else 0
+    traffic = summarize(trace).traffic
+    assert traffic.network == network
+    runs = marked_runs("allreduce", [4 * RANK_RATE] * 3)
+    answer = report_of([replace(run, traffic=traffic) for run in runs]).brief()
+    assert ("active RDMA port" in " ".join(answer.split())) == (network == "TCP")
