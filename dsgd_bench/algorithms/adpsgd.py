@@ -26,7 +26,7 @@ Fixed point  sum_i r_i g_i(x_i) = 0, with r_i the gradients per second of worker
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.buffers import gradient_buffer
-from dsgd_bench.algorithms.facts import Facts, PaperTimes
+from dsgd_bench.algorithms.facts import Facts, Form, PaperTimes
 from dsgd_bench.algorithms.partners import PartnerChoice, choose_partners
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.pairwise.staged_replicas import create_replicas
@@ -40,6 +40,7 @@ PAPER_TIMES = PaperTimes("adpsgd", {1.0: 1.22, 2.0: 1.28, 10.0: 1.33, 100.0: 1.3
     "adpsgd",
     Facts(
         display_name="AD-PSGD",
+        forms=[Form("large-messages", "adpsgd-shared")],
         paper="arXiv:1710.06952, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

@@ -14,7 +14,7 @@ Fixed point  sum_i g_i(x) = 0: the optimum of the mean loss, for any shards
 
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Facts, PaperTimes
+from dsgd_bench.algorithms.facts import Facts, Form, PaperTimes
 from dsgd_bench.arrays import Array
 
 PAPER_TIMES = PaperTimes("allreduce", {1.0: 1.47, 2.0: 2.6, 10.0: 11.51, 100.0: 100.4})
@@ -24,6 +24,10 @@ PAPER_TIMES = PaperTimes("allreduce", {1.0: 1.47, 2.0: 2.6, 10.0: 11.51, 100.0: 
     "allreduce",
     Facts(
         display_name="all-reduce",
+        forms=[
+            Form("large-messages", "allreduce-bucketed"),
+            Form("random-delays", accumulates=True),
+        ],
         paper="arXiv:1706.02677, section 3",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

@@ -23,7 +23,7 @@ Fixed point  same as `allreduce`; every worker must be able to read every sample
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.allreduce_bucketed import apply_mean, create_buckets
 from dsgd_bench.algorithms.base import BalancingWorker, Steps, algorithm
-from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.facts import Facts, Form
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.collective.measured_shares import MeasuredShares
 from dsgd_bench.spec.ranges import NonNegativeInt, PositiveInt
@@ -34,6 +34,11 @@ from dsgd_bench.spec.ranges import NonNegativeInt, PositiveInt
     Facts(
         display_name="balanced all-reduce",
         variant_names={"drop_stragglers": "all-reduce without the slow rank"},
+        forms=[
+            Form("large-messages"),
+            Form("straggler", accumulates=True),
+            Form("straggler", settings={"drop_stragglers": True}),
+        ],
         paper="arXiv:1806.02508",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

@@ -24,7 +24,7 @@ from typing import cast
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.allreduce import PAPER_TIMES
 from dsgd_bench.algorithms.base import PartUpdatingWorker, Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.facts import Facts, Form
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.collective.bucketed_allreduce import BucketedAllReduce
 from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
@@ -35,6 +35,7 @@ from dsgd_bench.spec.ranges import LargePositiveInt, NonNegativeInt
     Facts(
         display_name="bucketed all-reduce",
         form_of="allreduce",
+        forms=[Form("large-messages"), Form("random-delays", accumulates=True)],
         paper="arXiv:2006.15704, section 3.2",
         traits={"synchronous", "mean-preserving", "identical"},
         vectors=3,

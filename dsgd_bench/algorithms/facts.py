@@ -5,7 +5,7 @@ name, so adding an algorithm takes only a module and a registry entry. A field t
 depends on the trial is a function of the trial's `Setup`; any other field is a value.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from math import inf
@@ -79,6 +79,13 @@ CLAIMS = {
     "slow-network": "a paper compares it with all-reduce on a slow network",
 }
 """Claims from the papers that a study can test."""
+
+FORM_CONDITIONS = {
+    "large-messages": "the study emulates a size, or sets forms.large_model",
+    "straggler": "some ranks, but not all, are slower by a constant factor",
+    "random-delays": "the slowdown differs from step to step",
+}
+"""Allowed values of `Form.when`."""
 
 
 class Setup(Struct, frozen=True):
@@ -214,6 +221,29 @@ class OtherTraffic(Struct, frozen=True):
 
     models: float
     why: str
+
+
+class Form(Struct, frozen=True):
+    """A way to run an algorithm, which a study with ``[forms]`` tries.
+
+    Attributes
+    ----------
+    when : str
+        Its condition. With ``large-messages``, it replaces the plain algorithm. With a
+        ``straggler`` or ``random-delays``, it runs beside it.
+    kind : str
+        Another algorithm that runs instead, and whose `Facts.form_of` names this one.
+        A plug-in names a function of its own file.
+    settings : mapping
+        Values for the settings that the study does not write.
+    accumulates : bool
+        Whether it tries ``forms.accumulation``, as all forms do with large messages.
+    """
+
+    when: str
+    kind: str = ""
+    settings: Mapping[str, Any] = {}
+    accumulates: bool = False
 
 
 Amount = float | Callable[[Setup], float]
@@ -369,7 +399,9 @@ class Facts:
     variant_names : mapping
         Boolean settings that give a built-in algorithm another display name.
     form_of : str
-        The algorithm whose row a built-in one fills where that algorithm does not run.
+        The algorithm whose row this one fills where that algorithm does not run.
+    forms : sequence of Form
+        The forms that a competent user would try.
     """
 
     paper: str = ""
@@ -428,6 +460,7 @@ class Facts:
     display_name: str = ""
     variant_names: Mapping[str, str] = field(default_factory=dict)
     form_of: str = ""
+    forms: Sequence[Form] = ()
 
     def __post_init__(self) -> None:
         for name, values, valid in (
@@ -436,6 +469,7 @@ class Facts:
             ("staleness", {self.staleness}, STALENESS.keys()),
             ("waits_for", {self.waits_for} - {""}, WAITS_FOR.keys()),
             ("traffic", {self.traffic} - {""}, TRAFFIC_PATTERNS.keys()),
+            ("forms", {form.when for form in self.forms}, FORM_CONDITIONS.keys()),
         ):
             if unknown := sorted(values - valid):
                 raise ValueError(

@@ -33,6 +33,7 @@ from dsgd_bench.algorithms.facts import (
     Bound,
     BoundInputs,
     Facts,
+    Form,
     Setup,
     dissemination_time,
     to_neighbors,
@@ -75,6 +76,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
     "sgp",
     Facts(
         display_name="SGP",
+        forms=[Form("large-messages", "osgp")],
         paper="arXiv:1811.10792, Algorithm 1",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,

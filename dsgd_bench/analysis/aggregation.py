@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
+from dsgd_bench.analysis.applied_settings import describe_applied
 from dsgd_bench.analysis.failure_runs import with_failures
 from dsgd_bench.analysis.metrics import goodput, step_time, trace_metrics
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
@@ -42,8 +43,8 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     estimate_difference,
 )
+from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.rivals import search_fit
 from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
@@ -311,6 +312,8 @@ def trial_info(
         facts=algorithm,
         random_slowdown=slowdown.random,
         tuning=trial.tuning,
+        origins=trial.origins,
+        applied=describe_applied(trial, algorithm) if algorithm else {},
         ranks_per_worker=trial.ranks_per_worker,
         nodes=trial.planned_nodes,
     )

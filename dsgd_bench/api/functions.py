@@ -16,8 +16,8 @@ from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
+from dsgd_bench.config.cells import throttle
 from dsgd_bench.config.inputs import with_inputs
-from dsgd_bench.config.rivals import one_host
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
@@ -104,7 +104,7 @@ def run(
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
     resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
     resolved = use_job_gpus(resolved, machine_spec)
-    resolved = one_host.with_throttle(resolved, machine_spec)
+    resolved = throttle.with_throttle(resolved, machine_spec)
     resolved = benchmark_targets.for_machine(resolved, machine_spec)
     resolved = env_sweep.expand(resolved, machine_spec)
     plan.check(resolved, machine_spec)

@@ -84,8 +84,8 @@ def read_named_study(
     otherwise those of the simulated network, the batch job or the machine file.
     A pilot chooses the settings that the study leaves open.
     """
-    from dsgd_bench.config import networks, open_settings
-    from dsgd_bench.config.rivals import one_host
+    from dsgd_bench.config import networks
+    from dsgd_bench.config.cells import resolve, throttle
     from dsgd_bench.config.standard import benchmark_targets
     from dsgd_bench.study import allocation, loader, message_fit, requested_gpus
 
@@ -111,13 +111,13 @@ def read_named_study(
     if fitted is not study and not environment.launcher_rank():
         printing.print_stderr(f"dsgd-bench: {message_fit.NOTE}")
     study = fitted
-    if open_settings.list_for_pilot(study):
+    if resolve.list_for_pilot(study):
         from dsgd_bench.cli import command_pilot
 
         study = command_pilot.calibrate(study, arguments, machine)
     if arguments.nodes_of != "network":
         study = requested_gpus.use_job_gpus(study, machine)
-        study = one_host.with_throttle(study, machine)
+        study = throttle.with_throttle(study, machine)
     return benchmark_targets.for_machine(study, machine)
 
 

@@ -35,6 +35,7 @@ def trial_id(trial: Trial) -> str:
         sources={},  # pinned plug-in names already contain the source hashes
         plugin_facts=None,
         tuning=None,
+        origins={},
         measure=structs.replace(
             trial.measure, save_models=False, checkpoint_interval=0.0
         ),

@@ -19,6 +19,7 @@ STRING_FACTS = (
     "staleness",
     "overlapped_form_of",
     "declared_name",
+    "form_of",
 )
 NUMERIC_FACTS = ("all_reduced", "warm_up", "summed", "weighted")
 BOOLEAN_FACTS = (
@@ -36,6 +37,17 @@ def algorithm_plugins(spec: AlgorithmSpec) -> list[str]:
     values = (spec.kind, *spec.settings.values())
     names = (value.partition(":")[0] for value in values if isinstance(value, str))
     return [name for name in names if loader.is_pinned(name)]
+
+
+def find_sibling(kind: str, name: str) -> str:
+    """Return the algorithm that the facts of `kind` call `name`; "" if there is none.
+
+    A plug-in that was copied from a built-in algorithm does not inherit its forms,
+    which would not have the user's changes.
+    """
+    if not (name and loader.is_pinned(kind)):
+        return name
+    return "" if name in list(ALGORITHMS) else f"{name}@{kind.partition('@')[2]}"
 
 
 def has_graph_file(spec: AlgorithmSpec) -> bool:
@@ -86,6 +98,7 @@ def _algorithm_table(trial: Trial) -> dict[str, Any]:
         "staleness_limits": _interval(algorithm.stale(setup)),
     }
     table |= {key: getattr(algorithm, key) for key in STRING_FACTS}
+    table["form_of"] = find_sibling(trial.algorithm.kind, algorithm.form_of)
     if algorithm.declared_name in list(ALGORITHMS):  # as in a copy of a built-in one
         table["declared_name"] += "@" + algorithm.name.partition("@")[2]
     table |= {key: bool(getattr(algorithm, key)) for key in BOOLEAN_FACTS}

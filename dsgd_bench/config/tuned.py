@@ -140,9 +140,10 @@ def fingerprint(trial: Trial) -> str:
             network=None,
             compute=ComputeSpec(),
             budget=BudgetSpec(),
-            measure=MeasureSpec(**targets),
+            measure=MeasureSpec(**targets, average_window=trial.measure.average_window),
             inputs=(),
             problem_rule=1,
+            protocol=0,
             failures=FailuresSpec(),
         )
     )

@@ -58,6 +58,7 @@ class AlgorithmFacts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     )
     balances: bool = False
     declared_name: str = ""
+    form_of: str = ""
 
 
 class SlowdownFacts(Struct, frozen=True, kw_only=True):

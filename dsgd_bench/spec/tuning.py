@@ -7,6 +7,7 @@ from msgspec import Meta, Struct, structs
 
 from dsgd_bench.spec.ranges import (
     FiniteFloat,
+    LargePositiveInt,
     NonNegativeFloat,
     NonNegativeInt,
     PositiveFloat,
@@ -16,6 +17,8 @@ from dsgd_bench.spec.ranges import (
 )
 
 Backend = Literal["simulator", "mpi"]
+
+Origin = Literal["written", "searched", "pilot", "default"]
 
 Crossing = Literal["first", "sustained"]
 
@@ -31,6 +34,21 @@ MAX_CHECKED_SEEDS = 5
 
 TOLERANCE = 0.1
 """Learning rates count as near the best if they are at most this much slower."""
+
+CELL_KEYS = {
+    "rate": (
+        *("optimizer.lr", "optimizer.momentum"),
+        *("optimizer.nesterov", "optimizer.reference_batch"),
+    ),
+    "budget": ("budget.epochs", "budget.samples"),
+}
+"""The study keys that differ between the cells of a sweep unless they are written."""
+
+
+def list_open_keys(origins: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the `CELL_KEYS` that a study did not write, given `Trial.origins`."""
+    names = [name for name in CELL_KEYS if origins.get(name, "written") != "written"]
+    return tuple(key for name in names for key in CELL_KEYS[name])
 
 
 def format_chosen(settings: Mapping[str, Any]) -> str:
@@ -83,7 +101,8 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     reuse : str
         A tuned study, shipped or in a file. Trials that it has searched take its
         settings, under other slowdowns those of its undisturbed search.
-        ``sweep-settings`` names the searches of the sweep, which need `pilot`.
+        ``sweep-2`` names version 2 of the sweep's protocol with its searches, and
+        ``sweep-settings`` version 1. Both need `pilot`.
     pilot : bool
         Whether a target, learning rate or budget that the study omits is chosen for
         it: by `reuse` for the problem that was searched, and otherwise by a short
@@ -100,6 +119,20 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     algorithms: dict[str, AlgorithmTuneSpec] = {}
     reuse: str = ""
     pilot: bool = False
+
+
+class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
+    """The choices of a pilot, which a command adds to a study's tables.
+
+    Attributes
+    ----------
+    target_loss, lr, samples : float, float and int, or None
+        ``measure.target.loss``, ``optimizer.lr`` and ``study.budget.samples``.
+    """
+
+    target_loss: FiniteFloat | None = None
+    lr: PositiveFloat | None = None
+    samples: LargePositiveInt | None = None
 
 
 class LrPoint(Struct, frozen=True, array_like=True):

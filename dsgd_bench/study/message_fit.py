@@ -1,7 +1,7 @@
 """Removal of the condition with large messages for a model that is larger itself."""
 
-from dsgd_bench.config import read_study, reused_searches
-from dsgd_bench.config.rivals import large_messages
+from dsgd_bench.config import read_study
+from dsgd_bench.config.cells import conditions, resolve
 from dsgd_bench.spec.trial import Study
 
 NOTE = (
@@ -18,8 +18,8 @@ def without_smaller_messages(study: Study) -> Study:
     ConfigError
         If a problem cannot be built.
     """
-    options = large_messages.read_options(study.tables)
-    if not options or reused_searches.read_defaults(study.tables, study.path.parent):
+    options = conditions.read_options(study.tables)
+    if not options or resolve.read_sources(study.tables, study.path.parent).is_searched:
         return study
     from dsgd_bench.study import plan  # other studies need no problem to be read
 

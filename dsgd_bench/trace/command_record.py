@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Struct, structs
 
 from dsgd_bench.compat import formats
+from dsgd_bench.config.cells import conditions, forms, resolve
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.rivals import forms, large_messages
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Study, Trial
@@ -28,7 +28,7 @@ MAX_RECORD_BYTES = 2**30
 EXTENSIBLE_KEYS = ("ranks", "nodes", "repeats", "seed")
 """The keys of [study] with which a command adds trials to the same experiment."""
 
-OPTIONAL_TABLES = (forms.FORMS, large_messages.LARGE_MESSAGES)
+OPTIONAL_TABLES = (forms.FORMS, conditions.LARGE_MESSAGES)
 """Tables that only add trials, and that a command loses if it names its algorithms."""
 
 
@@ -219,12 +219,16 @@ def _without_code(trial: Trial) -> Trial:
 def _hash_settings(study: Study) -> dict[str, str]:
     if not study.tables:
         return {}
-    tables = {name: x for name, x in study.tables.items() if name != "algorithm"}
+    tables = {
+        name: x
+        for name, x in resolve.with_pilot(study.tables).items()
+        if name != "algorithm"
+    }
     written = tables.get("study", {}).items()
     tables["study"] = {key: x for key, x in written if key not in EXTENSIBLE_KEYS}
     parts = {name: dict(tables.pop(name)) for name in OPTIONAL_TABLES if name in tables}
     # A command throttles the links according to the hosts of its largest size.
-    parts.get(large_messages.LARGE_MESSAGES, {}).pop("throttled", None)
+    parts.get(conditions.LARGE_MESSAGES, {}).pop("throttled", None)
     hashes = {}
     for name, part in (parts | {"study": tables}).items():
         text = json.dumps(part, sort_keys=True, default=str)

@@ -29,8 +29,8 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.ties import SPREAD_FACTOR
 from dsgd_bench.arrays import Array
 from dsgd_bench.config import naming, networks, read_study
+from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.rivals import search_table
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -103,9 +103,9 @@ def simplify(trial: Trial) -> Trial:
         trial.slowdown,
         trial.compute.seconds * trial.compute.accumulation,
     )
-    nbytes = 2 * trial.compute.parameters or search_table.MODEL_BYTES
+    nbytes = 2 * trial.compute.parameters or protocols.MODEL_BYTES
     if facts.synchronous:
-        slowdown, seconds, nbytes = SlowdownSpec(), 1.0, search_table.MODEL_BYTES
+        slowdown, seconds, nbytes = SlowdownSpec(), 1.0, protocols.MODEL_BYTES
     return replace(
         trial,
         algorithm=AlgorithmSpec(kind, settings, facts.rule),

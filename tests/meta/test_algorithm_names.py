@@ -48,8 +48,6 @@ NAME_TABLES = {
     "pytorch/elastic/restarts.py",
     "config/standard/benchmark_forms.py",
     "config/cells/protocols.py",
-    "config/rivals/forms.py",
-    "config/rivals/search_table.py",
     "report/export/records.py",
     "report/standard/failed_rows.py",
     "tools/papers/convergence_runs.py",

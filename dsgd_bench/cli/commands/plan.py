@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.applied_settings import HEADINGS, describe_applied
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
@@ -31,12 +33,14 @@ from dsgd_bench.cli.study_input import (
     warn_about_mpi_bugs,
 )
 from dsgd_bench.config import naming
+from dsgd_bench.config.cells import resolve
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.tuning import list_open_keys
 from dsgd_bench.study import plan
 from dsgd_bench.study.standard import rounds
 
@@ -143,6 +147,8 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
         count += ", then a few to confirm the advice"
     console = create_console()
     print_unwrapped(console, _plan_table(study, costs))
+    if any(trial.origins for trial in study.trials):
+        print_unwrapped(console, _settings_table(study, costs))
     for line in _describe_exclusions(study):
         console.print(line, soft_wrap=True)
     warnings = [message for cost in costs for message in _recording_warnings(cost)]
@@ -223,11 +229,34 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
     return table
 
 
+def _settings_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
+    """Return the applied settings and their sources; slowdowns mostly share a line."""
+    table = create_table(title="applied settings", title_justify="left")
+    for heading in ("algorithm", "ranks", *HEADINGS.values()):
+        table.add_column(heading)
+    pending = resolve.list_for_pilot(study)
+    lines = []
+    for (label, _, ranks, _, sweep_label), (first, *_) in _group_rows(costs):
+        trial = first.trial
+        applied = describe_applied(trial, ALGORITHMS[trial.algorithm.kind])
+        for name, key in resolve.KEYS.items():
+            if key in pending and trial.origins[name] == "default":
+                applied[name] = "not yet chosen (pilot)"
+        algorithm = f"{label}, {sweep_label}" if sweep_label else label
+        lines.append((algorithm, ranks, *applied.values()))
+    for line in sorted(set(lines)):
+        table.add_row(*map(str, line))
+    return table
+
+
 def _group_rows(
     costs: Sequence[plan.TrialCost],
 ) -> list[tuple[RowKey, list[plan.TrialCost]]]:
     """Return the repeats of each configuration, in the order of the table."""
     factors = [labels.config_settings(cost.trial) for cost in costs]
+    for cost, settings in zip(costs, factors, strict=True):
+        for key in list_open_keys(cost.trial.origins):  # they have their own table
+            del settings[key]
     varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
     groups: dict[RowKey, list[plan.TrialCost]] = {}
     for cost, trial_factors in zip(costs, factors, strict=True):

@@ -97,6 +97,25 @@ CURRENT = Protocol(
     settings={"odsgd-colocated": {"warmup": 5}},
 )
 
+FORMER = Protocol(
+    version=1,
+    name="sweep-settings",
+    problem=CURRENT.problem | {"batch": 4},
+    optimizer={"schedule": CURRENT.optimizer["schedule"]},
+    measure={"target": {"loss": 0.1}},
+    settings=CURRENT.settings,
+)
+
+FORMER_LATE_RATIOS = {8: 0.17}
+"""The transfer ratio that version 1 assumes on MPI, for sizes that may share cores."""
+
+BY_NAME = {protocol.name: protocol for protocol in (FORMER, CURRENT)}
+
+
+def find(tables: Table) -> Protocol | None:
+    """Return the version that a study's validated ``tune.reuse`` names, if any."""
+    return BY_NAME.get(tables.get("tune", {}).get("reuse"))
+
 
 @cache
 def _read_table(path: Path) -> tuple[Search, ...]:

@@ -19,6 +19,10 @@ from dsgd_bench.io.fom_line import format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import former_names
 from dsgd_bench.report.export.fields import FigureOfMerit
+from dsgd_bench.report.export.former_rows import (
+    list_first_version_rows,
+    list_plain_rows,
+)
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
     FOM_METRICS,
@@ -26,7 +30,6 @@ from dsgd_bench.report.export.metrics import (
     SUSTAINED_TIME,
     TARGET_RESOLUTION,
 )
-from dsgd_bench.report.export.plain_rows import list_plain_rows
 
 SENTINEL = "DSGD_BENCH_RESULT"
 
@@ -85,8 +88,10 @@ def fom_lines(
         for former in use_former[spelling]
         for rules in (True, False)
     ]
-    if spelling != "former" and (plain := list_plain_rows(rows)):
-        spellings.append(spellings[0] | trial_names(plain))
+    first_version = list_first_version_rows(rows)
+    if spelling != "former":
+        for each in (first_version, list_plain_rows(first_version)):
+            spellings.append(spellings[0] | trial_names(each))
     for row in completed:
         key = row.trial.study, row.trial.id
         for label in dict.fromkeys(spelled[key] for spelled in spellings):

@@ -19,6 +19,7 @@ from dsgd_bench.compat import released_settings, renamed_settings
 from dsgd_bench.config import study_keys
 from dsgd_bench.report import former_names
 from dsgd_bench.report.export.fields import FieldHeading, Record
+from dsgd_bench.report.export.former_rows import list_first_version_rows
 
 LATEST = "latest"
 """Stands for the settings that no release in `released_settings.RELEASES` has."""
@@ -27,13 +28,13 @@ LATEST = "latest"
 def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
     """Return the settings that were searched, or differ and have no standard column."""
     rows = list(rows)
-    planned = _without_variants(rows)
+    planned = _without_variants(list_first_version_rows(rows) or rows)
     columns = _assign_names(planned)
     # The other latest settings were released before this one.
     columns[LATEST] = [x for x in columns[LATEST] if x != labels.ACCUMULATION_KEY]
     if any(row.trial.accumulation > 1 for row in rows):
         columns[LATEST].append(labels.ACCUMULATION_KEY)
-    if len(planned) < len(rows):
+    if list(map(id, planned)) != list(map(id, rows)):
         assigned = {*chain.from_iterable(columns.values())}
         names = chain.from_iterable(_assign_names(rows).values())
         columns[LATEST] += [name for name in names if name not in assigned]

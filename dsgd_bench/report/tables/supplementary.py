@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
+    applied_settings,
     env_ranking,
     lower_bounds,
     scaling,
@@ -42,7 +43,11 @@ def sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
 
 
 def _search_sections(study: StudyReport) -> Iterator[TableSection]:
-    if searches := tuning.search_rows(study):
+    if applied := applied_settings.build_table(study):
+        title = f"{study.name}: {applied_settings.TITLE}"
+        yield TableSection(title, applied, applied_settings.NOTES)
+    searches = tuning.search_rows(study)
+    if searches and not (applied and all(row.record.global_batch for row in searches)):
         table = tuning.tuning_table(searches, tuning.REPORT_COLUMNS)
         title = f"{study.name}: {tuning.TITLE}"
         yield TableSection(title, table, tuning.notes(study))

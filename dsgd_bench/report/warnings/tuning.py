@@ -36,6 +36,8 @@ def check_partly_tuned(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 def check_unequal_effort(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn if the searches behind one ranking had different numbers of trials."""
     for ranking in _rankings(configs):
+        if "protocol" in ranking[0].trial.factors:
+            continue  # its searches have one rule, which extends a grid at its edge
         tuned = [(c.group.tuning.trials, c) for c in ranking if c.group.tuning]
         tuned.sort(key=lambda pair: pair[0])
         if tuned and tuned[0][0] != tuned[-1][0]:

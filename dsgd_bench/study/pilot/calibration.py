@@ -8,10 +8,10 @@ from pathlib import Path
 from msgspec import structs
 from threadpoolctl import threadpool_limits
 
-from dsgd_bench.config import open_settings, read_study, tuned
-from dsgd_bench.config.open_settings import BUDGET, LR, TARGET
+from dsgd_bench.config import read_study, tuned
+from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells.resolve import BUDGET, LR, TARGET
 from dsgd_bench.config.rate_scaling import ADAM_KINDS
-from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.host import environment
 from dsgd_bench.io import files
@@ -20,6 +20,7 @@ from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.tuning import PilotSpec
 from dsgd_bench.study import message_fit, plan, results_folder, search_runs
 from dsgd_bench.study.pilot import record, rules
 from dsgd_bench.study.pilot.record import PilotRecord
@@ -53,14 +54,14 @@ def calibrate(study: Study, setup: PilotSetup) -> Study:
     if (fitted := message_fit.without_smaller_messages(study)) is not study:
         setup.announce(message_fit.NOTE)
         study = fitted
-    if not open_settings.list_for_pilot(study):
+    if not resolve.list_for_pilot(study):
         return study
     return apply_record(study, obtain_record(study, setup))
 
 
 def find_record(study: Study, results: Path) -> PilotRecord | None:
     """Return the choices of an earlier pilot for a study's open settings, if any."""
-    keys = open_settings.list_for_pilot(study)
+    keys = resolve.list_for_pilot(study)
     path = record.locate(results / study.name, list_references(study), keys)
     return record.read(path)
 
@@ -75,7 +76,7 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     TraceError
         If the record cannot be read or written.
     """
-    references, keys = list_references(study), open_settings.list_for_pilot(study)
+    references, keys = list_references(study), resolve.list_for_pilot(study)
     path = record.locate(setup.results / study.name, references, keys)
     chosen, subject = record.read(path), "An earlier pilot"
     previous = None
@@ -108,15 +109,10 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
 
 
 def apply_record(study: Study, chosen: PilotRecord) -> Study:
-    """Return a study as if its file had the lines that the pilot chose."""
-    values: Table = {}
-    if chosen.target_loss is not None:
-        values[TARGET] = {"loss": chosen.target_loss}
-    if chosen.lr is not None:
-        values[LR] = chosen.lr
-    if chosen.samples is not None:
-        values[BUDGET] = {"samples": chosen.samples}
-    tables = open_settings.with_values(study.tables, values)
+    """Return a study whose open keys have the values that the pilot chose."""
+    values = {key: getattr(chosen, key) for key in PilotSpec.__struct_fields__}
+    table = {key: value for key, value in values.items() if value is not None}
+    tables = study.tables | {resolve.PILOT: table}
     return read_study(structs.replace(study, tables=tables))
 
 
@@ -124,7 +120,7 @@ def _run_pilot(
     study: Study, references: Sequence[Trial], folder: Path, setup: PilotSetup
 ) -> PilotRecord:
     """Choose for each reference, and return the settings that suit all of them."""
-    keys, machine = open_settings.list_for_pilot(study), setup.machine
+    keys, machine = resolve.list_for_pilot(study), setup.machine
     backend = tuned.tune_options(study.tables).backend
     needs_gpu = any(map(search_runs.needs_gpu, study.trials))
     needs_mpi = backend == "mpi" or (backend == "auto" and needs_gpu)

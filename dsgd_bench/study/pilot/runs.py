@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from dsgd_bench.config import networks, open_settings, read_study, sweep
+from dsgd_bench.config import networks, read_study, sweep
+from dsgd_bench.config.cells import resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
@@ -35,7 +36,7 @@ NOMINAL_SECONDS = 0.001
 KEPT_KEYS = {
     "study": ("budget", "reference_ranks"),
     "compute": ("accumulation", "device", "precision"),
-    "measure": ("target", "sample"),
+    "measure": ("target", "sample", "average_window"),
 }
 """The keys outside [problem] and [optimizer] on which the pilot's choice depends."""
 
@@ -48,7 +49,7 @@ MAX_TORCH_BATCH, MAX_TORCH_PARAMETERS = 128, 1_000_000
 
 def list_references(study: Study) -> list[Trial]:
     """Return all-reduce on the reference size, for each problem and optimizer."""
-    filled = open_settings.close(study).tables
+    filled = resolve.close(study).tables
     tables = {name: filled[name] for name in ("problem", "optimizer")}
     for name, keys in KEPT_KEYS.items():
         tables[name] = [
@@ -132,7 +133,7 @@ class PilotRuns:
         else:
             micro_batches = compute.accumulation * workers
             compute = structs.replace(compute, accumulation=micro_batches)
-        steps = plan.estimate_cost(reference).max_steps or open_settings.BUDGET_STEPS
+        steps = plan.estimate_cost(reference).max_steps or resolve.BUDGET_STEPS
         intervals = SHORT_INTERVALS if is_alone or length < 1 else FULL_INTERVALS
         trial = structs.replace(
             reference,

@@ -9,7 +9,7 @@ import msgspec
 
 from dsgd_bench.compat import formats
 from dsgd_bench.config import exclusions, identity, sweep, table_files, to_toml, tuned
-from dsgd_bench.config.rivals import large_messages
+from dsgd_bench.config.cells import conditions as large_messages
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.tuned import CHECKSUM
 from dsgd_bench.io import user_text

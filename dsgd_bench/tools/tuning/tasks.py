@@ -10,9 +10,9 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import naming, sweep
+from dsgd_bench.config.cells import resolve, searches
 from dsgd_bench.config.failures import undisturbed
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.rivals import shipped_searches
 from dsgd_bench.config.tuned import with_settings
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.search_space import Range
@@ -88,7 +88,7 @@ def search_tasks(study: Study, options: TuneSpec) -> list[SearchTask]:
         If ``[tune]`` has an invalid range, or a setting that no algorithm has.
     """
     sweeps = defaultdict(list)
-    searched = (_untuned(undisturbed(trial)) for trial in study.trials)
+    searched = (_untuned(undisturbed(trial)) for trial in resolve.close(study).trials)
     for trial in sorted(searched, key=_order):
         fixed = _fixed(trial, options)
         merged = {k: v for k, v in {LR: 1.0, MOMENTUM: 0.0}.items() if k not in fixed}
@@ -126,11 +126,11 @@ def _of(table: str, keys: Iterable[str]) -> set[str]:
 
 def _untuned(trial: Trial) -> Trial:
     """Return a trial as it was before tuning, so that its defaults stay the same."""
-    trial = shipped_searches.without_search(trial)
     if (record := trial.tuning) is None:
         return trial
     trial = structs.replace(trial, tuning=None)
-    return with_settings(trial, {key: record.default.get(key) for key in record.chosen})
+    keys = [key for key in record.chosen if key != searches.EPOCHS]
+    return with_settings(trial, {key: record.default.get(key) for key in keys})
 
 
 def _variant(task: SearchTask, differing: set[str]) -> tuple[str, ...]:

@@ -11,8 +11,8 @@ from msgspec import structs
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import tuned
+from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.config.rivals import search_fit
 from dsgd_bench.config.tuned import with_settings
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import (

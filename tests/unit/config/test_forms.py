@@ -4,10 +4,10 @@ import tomllib
 
 import pytest
 
-from dsgd_bench.config import open_settings, read_study
+from dsgd_bench.config import read_study
+from dsgd_bench.config.cells import resolve, throttle
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
-from dsgd_bench.config.rivals import one_host
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.tuning import TuneSpec
@@ -101,6 +101,7 @@ def test_known_links_need_one_accumulation(bandwidth, count):
         (Machine(), (), 2.5e9),
         (Machine(ranks_per_node=4), (), 2.5e9),
         (Machine(), (2, 2), 0),
+        (Machine(), (4, 4), 2.5e9),
         (Machine(ranks_per_node=2), (), 0),
         (Machine(launcher=("srun", "-n", "{ranks}")), (), 0),
         (Machine(launcher=("mpirun", "--hostfile=x", "-n", "{ranks}")), (), 0),
@@ -108,7 +109,7 @@ def test_known_links_need_one_accumulation(bandwidth, count):
     ],
 )
 def test_only_one_host_is_throttled(machine, allocation, bandwidth):
-    study = one_host.with_throttle(read_study(STUDY, allocation=allocation), machine)
+    study = throttle.with_throttle(read_study(STUDY, allocation=allocation), machine)
     for each in study, read_study(study):
         rates = [trial.slowdown.links.bandwidth for trial in list_large(each)]
         assert rates == [bandwidth] * (2 if bandwidth else 6)
@@ -132,11 +133,73 @@ def test_invalid_options_are_rejected(change):
 @pytest.mark.slow
 @pytest.mark.parametrize("machine", [Machine(), Machine(ranks_per_node=1)])
 def test_a_tuned_sweep_has_the_searched_trials_and_no_others(machine):
-    study = one_host.with_throttle(read_study("sweep", ["study.ranks=4,16"]), machine)
-    study = open_settings.close(study)
+    study = throttle.with_throttle(read_study("sweep", ["study.ranks=4,16"]), machine)
+    study = resolve.close(study)
     tasks = search_tasks(study, TuneSpec())
     outcomes = [SearchOutcome(task, task.trial) for task in tasks]
     text = study_file.text("sweep", study_file.tuned_tables(study, outcomes, 1))
-    tuned = one_host.with_throttle(read_study(tomllib.loads(text)), machine)
+    tuned = throttle.with_throttle(read_study(tomllib.loads(text)), machine)
     assert set(map(trial_id, tuned.trials)) == {trial_id(task.trial) for task in tasks}
     assert len(tuned.trials) == len(study.trials)
+
+
+@pytest.mark.parametrize(
+    ("parameters", "buckets"), [(70_000, 1), (10**6, 4), (2_560_000, 8), (10**8, 8)]
+)
+def test_the_buckets_follow_the_size(parameters, buckets):
+    trials = read_study(
+        "sweep", {"compute.parameters": parameters, "study.ranks": 2}
+    ).trials
+    baselines = [t for t in trials if t.algorithm.kind.startswith("allreduce")]
+    assert {t.algorithm.settings["buckets"] for t in baselines} == {buckets}
+
+
+def test_several_named_algorithms_keep_their_forms():
+    whole = read_study("sweep", {"study.ranks": 4})
+    kinds = "allreduce", "allreduce-balanced", "adpsgd"
+    named = read_study(whole, {"algorithm.kind": list(kinds)})
+    rows = [t for t in whole.trials if t.algorithm.kind.startswith(kinds)]
+    assert set(map(trial_id, named.trials)) == set(map(trial_id, rows))
+    assert any(t.algorithm.settings.get("drop_stragglers") for t in named.trials)
+
+
+def test_balancing_accumulates_if_a_step_divides_badly():
+    """One sample of a rank that is 10 times slower takes five batches of the others."""
+    changes = {"study.ranks": 8, "slowdown.kind": "constant", "slowdown.factor": 10}
+    trials = read_study("sweep", changes).trials
+    (trial,) = (t for t in trials if t.compute.accumulation > 1)
+    assert (trial.algorithm.kind, trial.compute.accumulation) == (
+        "allreduce-balanced",
+        4,
+    )
+    assert not trial.algorithm.settings["drop_stragglers"]
+
+
+PLUGIN = """
+from dsgd_bench.algorithms.kit import Facts, Form, algorithm
+
+FORMS = [Form("large-messages", "KIND"), Form("random-delays", settings={"every": 4})]
+
+@algorithm("plain", Facts(forms=FORMS, elementwise=True))
+def plain(x, worker, *, every: int = 1):
+    yield x
+
+@algorithm("hidden", Facts(form_of="plain", elementwise=True))
+def hidden(x, worker):
+    yield x
+"""
+
+
+@pytest.mark.parametrize(("kind", "large"), [("hidden", "hidden"), ("osgp", "plain")])
+def test_a_plugin_has_the_forms_of_its_own_file(kind, large, tmp_path):
+    (tmp_path / "mine.py").write_text(PLUGIN.replace("KIND", kind))
+    tables = STUDY | {
+        "algorithm": {"kind": f"{tmp_path}/mine.py:plain"},
+        "slowdown": [{"kind": "none"}, {"kind": "heavy-tailed", "factor": 2}],
+    }
+    study = read_study(tables, {"study.ranks": 2})
+    assert {t.algorithm.kind.partition("@")[0] for t in list_large(study)} == {large}
+    delayed = [t for t in study.trials if t.slowdown.kind != "none"]
+    assert sorted(t.algorithm.settings["every"] for t in delayed) == [1, 4]
+    rows = {t.plugin_facts.algorithm.form_of or t.algorithm.kind for t in study.trials}
+    assert len(rows) == 1

@@ -6,8 +6,8 @@ import pytest
 
 from dsgd_bench import simulate, tune
 from dsgd_bench.config import read_study, shipped, sweep
+from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.networks import with_simulated_network
-from dsgd_bench.config.rivals import search_fit
 
 CURRENT = tomllib.loads(shipped.study_file("sweep").read_text())
 
@@ -73,7 +73,10 @@ def test_a_given_rate_is_never_replaced(tables, key):
 def test_only_an_asynchronous_search_depends_on_the_network(tables, changes, holds):
     kinds = {"algorithm.kind": ["allreduce", "dasgd"]}
     trials = with_simulated_network(read_study(tables, CELL | kinds | changes)).trials
-    fits = {t.algorithm.kind: search_fit.is_near_search(t, 9640) for t in trials}
+    fits = {
+        t.algorithm.kind.partition("-")[0]: search_fit.is_near_search(t, 9640)
+        for t in trials
+    }
     assert fits == {"allreduce": True, "dasgd": holds}
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.config import shipped, tuned
-from dsgd_bench.config.rivals import search_table, shipped_searches
+from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.sweep import KeyPath, Table, alternatives, leaves
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
@@ -32,12 +32,12 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
         If ``tune.reuse`` does not name a tuned study.
     """
     name = tuned.tune_options(tables).reuse
-    if name in ("", search_table.NAME):
+    if name in ("", *protocols.BY_NAME):
         return list(trials)
     searched, records = _load(name, folder)
     if name == FORMER_SEARCHES:
         records = [
-            structs.replace(r, transfer_ratio=search_table.SMALL_RATIO) for r in records
+            structs.replace(r, transfer_ratio=protocols.SMALL_RATIO) for r in records
         ]
     swept = {key for key, value in _list_settings(tables) if isinstance(value, list)}
     records = [record for record in records if swept.isdisjoint(record.chosen)]
@@ -48,14 +48,14 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
     return list(trials)
 
 
-def follow_overrides(tables: Table, overrides: Table, folder: Path) -> Table:
+def select_by_overrides(tables: Table, overrides: Table, folder: Path) -> Table:
     """Return overridden tables that reuse nothing if a searched setting was given.
 
     A file that an override names may be in the working directory.
     """
     options = tables.get(tuned.TUNE)
     name = options.get("reuse") if isinstance(options, dict) else None
-    if not isinstance(name, str) or name in ("", search_table.NAME):
+    if not isinstance(name, str) or name in ("", *protocols.BY_NAME):
         return tables
     is_override = (tuned.TUNE, "reuse") in dict(leaves(overrides))
     if is_override and name not in shipped.studies() and user_text.exists(Path(name)):
@@ -72,7 +72,7 @@ def with_searched_target(tables: Table, folder: Path) -> Table:
     if tuned.TUNE not in tables or tuned.SEARCH in tables:
         return tables
     name, measure = tuned.tune_options(tables).reuse, tables.get("measure", {})
-    if name in ("", search_table.NAME, FORMER_SEARCHES):
+    if name in ("", *protocols.BY_NAME, FORMER_SEARCHES):
         return tables
     searched, _ = _load(name, folder)
     derived = searched.get("measure")
@@ -118,10 +118,8 @@ def _load(name: str, folder: Path) -> tuple[Table, list[SearchRecord]]:
 
 
 def read_defaults(tables: Table, folder: Path) -> Table:
-    """Return the values for `open_settings`; empty unless the problem was searched."""
+    """Return the values of the open keys; empty unless the problem was searched."""
     name = tuned.tune_options(tables).reuse
-    if name == search_table.NAME:
-        return shipped_searches.read_defaults(tables)
     try:
         searched = tuned.load_study_file(shipped.studies().get(name, folder / name))
         first = searched["algorithm"][0]["optimizer"]
@@ -157,7 +155,9 @@ def _with_searched_settings(trial: Trial, records: Sequence[SearchRecord]) -> Tr
         if record is None:
             return trial
         record = record.for_other_slowdown()
-    return structs.replace(tuned.with_settings(trial, record.chosen), tuning=record)
+    origins = trial.origins and trial.origins | {"rate": "searched"}
+    trial = tuned.with_settings(trial, record.chosen)
+    return structs.replace(trial, tuning=record, origins=origins)
 
 
 def _find_record(trial: Trial, records: Sequence[SearchRecord]) -> SearchRecord | None:

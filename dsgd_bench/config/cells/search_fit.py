@@ -24,17 +24,19 @@ def find_transfer_ratio(trial: Trial, model_bytes: float = 0) -> float | None:
 
     `model_bytes` is the size of the problem's own model.
     """
-    rates = [trial.slowdown.links.bandwidth]
+    rates, latency = [trial.slowdown.links.bandwidth], trial.slowdown.links.seconds
     if network := trial.network:
         link = network.inter_node if trial.planned_nodes > 1 else network.intra_node
         rates.append(link.bandwidth or math.inf)
+        if trial.protocol:  # other searches have recorded their ratio without it
+            latency += link.latency
         model_bytes = network.wire_bytes or model_bytes
     if not (any(rates) and trial.compute.seconds):
         return None
     itemsize = 8 if trial.problem.dtype == "float64" else 4
     nbytes = trial.compute.parameters * itemsize or model_bytes
     nbytes *= communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
-    seconds = 8 * nbytes / min(filter(None, rates)) + trial.slowdown.links.seconds
+    seconds = 8 * nbytes / min(filter(None, rates)) + latency
     return seconds / trial.compute.seconds
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.config.rivals import large_messages
+from dsgd_bench.config.cells import conditions
 from dsgd_bench.config.study import read_study
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
@@ -23,7 +23,7 @@ HOST_OPTIONS = {"f", "H", "host", "hosts", "hostfile", "machinefile", "rankfile"
 
 def with_throttle(study: Study, machine: Machine) -> Study:
     """Return a study whose large messages are throttled if they cross no network."""
-    options = large_messages.read_options(study.tables)
+    options = conditions.read_options(study.tables)
     if options is None or options.throttled is not None:
         return study
     large = [trial for trial in study.trials if trial.compute.parameters]
@@ -43,8 +43,8 @@ def _has_one_host(trial: Trial, study: Study, machine: Machine) -> bool:
     """Return whether a trial's ranks are known to share a host."""
     if trial.nodes:
         return trial.nodes == 1
-    if len(study.allocation) > 1:
-        return False
+    if len(study.allocation) > 1:  # a small trial runs on the fewest nodes
+        return trial.mpi_ranks <= study.allocation[0]
     if environment.is_rank():
         return bool(study.allocation)
     if machine.node_sizes:

@@ -1,0 +1,31 @@
+"""The target, learning rate and budget that a cell applies, each with its source."""
+
+from msgspec import structs
+
+from dsgd_bench.algorithms.base import Algorithm
+from dsgd_bench.analysis import labels
+from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.spec.trial import Trial
+
+HEADINGS = {"rate": "learning rate, momentum", "budget": "budget", "target": "target"}
+
+
+def describe_applied(trial: Trial, algorithm: Algorithm) -> dict[str, str]:
+    """Return a text for each key of `Trial.origins`: "0.143, 0.88 (searched)"."""
+    if not trial.origins:
+        return {}
+    workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
+    optimizer = scale_optimizer(trial, workers, algorithm)
+    rate = f"{optimizer.lr:.4g}"
+    if optimizer.kind == "sgd":
+        rate += f", {optimizer.momentum:g}{' Nesterov' if optimizer.nesterov else ''}"
+    limits = structs.asdict(trial.budget).items()
+    values = {
+        "rate": rate,
+        "budget": ", ".join(f"{limit:,.10g} {unit}" for unit, limit in limits if limit),
+        "target": labels.target_label(trial.measure) or "none",
+    }
+    origins: dict[str, str] = dict(trial.origins)
+    if origins.get("rate") == "searched" and trial.tuning is None:
+        origins["rate"] = "searched with other settings"
+    return {key: f"{values[key]} ({origins[key]})" for key in values if key in origins}

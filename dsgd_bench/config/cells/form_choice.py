@@ -1,0 +1,119 @@
+"""The form of each row that the searches predict to be best, where steps are known."""
+
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.cells import conditions, forms, protocols, search_fit, searches
+from dsgd_bench.config.cells.protocols import Protocol
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.spec.own_batch import ACCUMULATION
+from dsgd_bench.spec.trial import BudgetSpec, Trial
+
+SAMPLES_EXPONENT = 0.3
+"""Without a search, k times the batch is assumed to need k to this power in samples."""
+
+
+def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Thin out the accumulations of balancing, and of large messages on known links.
+
+    The one that version 1 of the sweep ran stays too, so that its FOM lines do.
+    """
+    options = forms.read_options(tables)
+    if not (options and forms.choose_accumulations(tables)):
+        return list(trials)
+    has_condition = conditions.read_options(tables) is not None
+    rows = defaultdict(list)
+    for trial in trials:
+        if trial.compute.parameters or options.large_model:
+            is_known = has_condition and trial.compute.parameters
+            if is_known and search_fit.find_transfer_ratio(trial):
+                rows[identify_row(trial)].append(trial)
+        elif ALGORITHMS[trial.algorithm.kind].balances:
+            rows[identify_row(trial)].append(trial)
+    slower: set[int] = set()
+    for row in rows.values():
+        kept = [_find_released(row)]
+        if row[0].protocol or not row[0].compute.parameters:
+            kept.append(_find_best(row, protocols.CURRENT))
+        slower |= set(map(id, row)) - set(map(id, kept))
+    return [trial for trial in trials if id(trial) not in slower]
+
+
+def identify_row(trial: Trial) -> str:
+    """Return a key that is equal for the accumulations of one configuration."""
+    settings, compute = dict(trial.algorithm.settings), trial.compute
+    if settings.pop(ACCUMULATION, None):
+        compute = structs.replace(compute, accumulation=1)
+    optimizer = structs.replace(trial.optimizer, reference_batch=0)
+    if trial.origins.get("rate", "written") != "written":
+        optimizer = structs.replace(optimizer, lr=1.0, momentum=0.0, nesterov=False)
+    algorithm = structs.replace(trial.algorithm, settings=settings)
+    trial = structs.replace(trial, algorithm=algorithm, optimizer=optimizer)
+    return trial_id(structs.replace(trial, compute=compute, budget=BudgetSpec()))
+
+
+def predict_samples(trial: Trial, protocol: Protocol | None) -> float:
+    """Return a multiple of the samples to the target, by the searches if possible."""
+    search = protocol and searches.find_search(trial, protocol)
+    if search is None:
+        return float(trial.compute.accumulation**SAMPLES_EXPONENT)
+    growth = searches.compare_batches(trial, search)
+    if ALGORITHMS[trial.algorithm.kind].loses_messages:
+        ratio = search_fit.find_transfer_ratio(trial) or search.transfer_ratio
+        delays = search_fit.compare_delays(trial, ratio, search.transfer_ratio)
+        if delays > search_fit.MAX_DELAY_FACTOR or growth > search_fit.MAX_BATCH_FACTOR:
+            return math.inf
+    return search.epochs * max(growth, 1)
+
+
+def _find_released(row: Sequence[Trial]) -> Trial:
+    first = min(row, key=lambda trial: trial.compute.accumulation)
+    if not first.compute.parameters:
+        return first
+    if first.protocol:
+        row = [trial for trial in row if trial.compute.accumulation <= 4] or row
+    is_searched = all(x.tuning and searches.EPOCHS in x.tuning.chosen for x in row)
+    has_target = first.measure.targets == protocols.FORMER.measure["target"]
+    return _find_best(row, protocols.FORMER if is_searched and has_target else None)
+
+
+def _find_best(row: Sequence[Trial], protocol: Protocol | None) -> Trial:
+    return min(row, key=partial(_predict_cost, protocol=protocol))
+
+
+def _predict_cost(trial: Trial, protocol: Protocol | None) -> tuple[float, int]:
+    """Return a multiple of the time to target; of two misses, the less stale wins."""
+    facts, count = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
+    transfer = search_fit.find_transfer_ratio(trial) or 0.0
+    if facts.traffic == "all-reduce":
+        transfer *= 2 * (trial.ranks - 1) / trial.ranks
+    elif facts.loses_messages:  # it never waits, and pays in staleness instead
+        transfer *= 0 if protocol else trial.ranks - 1
+    if not trial.compute.parameters:
+        step = _predict_balanced_step(trial)
+    elif "buckets" in trial.algorithm.settings:  # only the last gradient overlaps
+        step = count - 1 + max(1, transfer + 1 / forms.BUCKETS)
+    elif facts.overlapped_form_of or facts.loses_messages:
+        step = max(count, transfer)
+    else:
+        step = count + transfer
+    return predict_samples(trial, protocol) * step / count, -count
+
+
+def _predict_balanced_step(trial: Trial) -> float:
+    """Return the gradient times of a step, in which every rank takes whole samples."""
+    slow = min(len(set(trial.slowdown.ranks)), trial.ranks - 1)
+    fast, factor = trial.ranks - slow, trial.slowdown.factor
+    total = trial.ranks * trial.step_batch
+    ideal_share = max(1, total / (fast * factor + slow))
+    samples = min(
+        max(share * factor, math.ceil((total - slow * share) / fast))
+        for share in (math.floor(ideal_share), math.ceil(ideal_share))
+    )
+    return samples / trial.problem.batch

@@ -1,0 +1,239 @@
+"""The source of a cell's target, learning rate and budget.
+
+Under ``tune.pilot``, each of the three is written, searched, from the pilot or a
+default, in that order. The learning rate and the momentum count as one key.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.config import batch_scaling, former_sweep, study_keys, sweep, tuned
+from dsgd_bench.config.cells import forms, protocols, reused_searches, searches
+from dsgd_bench.config.overrides import budgets
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.trial import BudgetSpec, ProblemSpec, Study, Trial
+from dsgd_bench.spec.tuning import Origin, PilotSpec
+
+PILOT = "pilot"
+"""The table into which `study.pilot` writes its choices."""
+
+TARGET, BUDGET = "measure.target", "study.budget"
+LR, MOMENTUM, SCALING = "optimizer.lr", "optimizer.momentum", "optimizer.scaling"
+
+KEYS = {"target": TARGET, "rate": LR, "budget": BUDGET}
+
+DEFAULT_MOMENTUM = 0.3
+"""It is low, because stale gradients act like further momentum."""
+
+DIGITS_DEFAULTS: Table = {
+    TARGET: protocols.CURRENT.measure["target"],
+    BUDGET: {"epochs": 8},
+    LR: 0.36,
+    MOMENTUM: DEFAULT_MOMENTUM,
+}
+
+BUDGET_STEPS = 384
+"""Default budget of another problem, in steps on ``study.reference_ranks``."""
+
+
+@dataclass(frozen=True)
+class Sources:
+    """The values, by dotted key, for the keys that a study's cells do not write.
+
+    `is_searched` says whether searches ran for the problem, so that it needs no pilot.
+    """
+
+    tables: Table
+    defaults: Table = field(default_factory=dict)
+    piloted: Table = field(default_factory=dict)
+    is_searched: bool = False
+
+    @property
+    def filled_tables(self) -> Table:
+        """The study's tables with the pilot's values and the defaults."""
+        return with_values(with_pilot(self.tables), self.defaults)
+
+    def resolve(self, cell: Table, build: Callable[[Table], Trial]) -> Trial:
+        """Return the trial of a table without sweeps, with its `Trial.origins`."""
+        trial = build(with_values(cell, self.defaults | self.piloted))
+        protocol = protocols.find(self.tables) if self.defaults else None
+        if protocol is protocols.CURRENT:
+            trial = structs.replace(trial, protocol=protocol.version)
+        trial = forms.scale_to_accumulation(trial, with_pilot(self.tables))
+        if not self.defaults:
+            return trial
+        origins = {name: self._find_origin(cell, key) for name, key in KEYS.items()}
+        is_current = trial.protocol and self.is_searched
+        if is_current and _writes_rate(cell.get("optimizer", {})):
+            origins["rate"] = "written"
+        trial = structs.replace(trial, origins=origins)
+        if not (protocol and self.is_searched):
+            return trial
+        if trial.protocol or former_sweep.takes_search(trial, self.tables):
+            return searches.apply(trial)
+        return trial
+
+    def _find_origin(self, cell: Table, key: str) -> Origin:
+        if not _is_open(cell, key):
+            return "written"
+        return "pilot" if key in self.piloted else "default"
+
+
+def read_sources(tables: Table, folder: Path) -> Sources:
+    """Return the sources of a study in `folder`.
+
+    Raises
+    ------
+    ConfigError
+        If ``[tune]`` is invalid, or a pilot has no reference size.
+    """
+    if tuned.SEARCH in tables or not tuned.tune_options(tables).pilot:
+        return Sources(tables)
+    if protocol := protocols.find(tables):
+        defaults = DIGITS_DEFAULTS if _has_workload(tables, protocol) else {}
+    else:
+        defaults = reused_searches.read_defaults(tables, folder)
+    if defaults:
+        return Sources(tables, defaults, is_searched=True)
+    if _is_open(tables, "study.reference_ranks"):
+        raise ConfigError(
+            "tune.pilot chooses the rate and the budget for study.reference_ranks, "
+            "which is missing: set it to a number of ranks, such as 8"
+        )
+    global_batch = (
+        _read_largest(tables, "study.reference_ranks", 1)
+        * _read_largest(tables, "problem.batch", ProblemSpec("").batch)
+        * _read_largest(tables, "compute.accumulation", 1)
+    )
+    defaults = {BUDGET: {"samples": BUDGET_STEPS * global_batch}, SCALING: "auto"}
+    if _is_open(tables, MOMENTUM):
+        defaults[MOMENTUM] = DEFAULT_MOMENTUM
+    return Sources(_keep_own_rates(tables), defaults, _read_pilot(tables))
+
+
+def list_for_pilot(study: Study) -> list[str]:
+    """Return the keys that a pilot has yet to choose."""
+    sources = read_sources(study.tables, study.path.parent)
+    if sources.is_searched or not sources.defaults:
+        return []
+    tables = with_pilot(study.tables)
+    return [key for key in KEYS.values() if _is_open(tables, key)]
+
+
+def with_pilot(tables: Table) -> Table:
+    """Return a study's tables as if the pilot's choices were written in them."""
+    others = {name: table for name, table in tables.items() if name != PILOT}
+    return with_values(others, _read_pilot(tables))
+
+
+def close(study: Study) -> Study:
+    """Return a study that writes all its keys, with one budget for a new search."""
+    tables = read_sources(study.tables, study.path.parent).filled_tables
+    trials = []
+    for trial in study.trials:
+        budget = trial.budget
+        if trial.origins.get("budget") in ("searched", "pilot"):
+            size = _read_largest(tables, "study.reference_ranks", trial.mpi_ranks)
+            budget = schema.read_value(tables["study"]["budget"], BudgetSpec, BUDGET)
+            budget = batch_scaling.scale_budget(budget, max(1, trial.mpi_ranks / size))
+            budget = forms.grow_budget(budget, trial, tables)
+        trials.append(structs.replace(trial, budget=budget, origins={}, protocol=0))
+    excluded = [(structs.replace(t, protocol=0), why) for t, why in study.excluded]
+    return structs.replace(
+        study, tables=tables, trials=(*trials,), excluded=(*excluded,)
+    )
+
+
+def with_values(tables: Table, values: Table) -> Table:
+    """Return the tables with values for dotted keys, wherever they omit these keys."""
+    for key, value in values.items():
+        section, name = key.split(".")
+        filled = [
+            sweep.merge(table, {name: value}) if _omits(table, key, tables) else table
+            for table in _list_tables(tables, key)
+        ]
+        if filled:
+            tables = tables | {section: filled if len(filled) > 1 else filled[0]}
+    return tables
+
+
+def _read_pilot(tables: Table) -> Table:
+    if PILOT not in tables:
+        return {}
+    pilot: PilotSpec = schema.read_value(tables[PILOT], PilotSpec, PILOT)
+    values: Table = {}
+    if pilot.target_loss is not None:
+        values[TARGET] = {"loss": pilot.target_loss}
+    if pilot.lr is not None:
+        values[LR] = pilot.lr
+    if pilot.samples is not None:
+        values[BUDGET] = {"samples": pilot.samples}
+    return values
+
+
+def _has_workload(tables: Table, protocol: protocols.Protocol) -> bool:
+    """Return whether a study trains the protocol's problem with SGD."""
+    if dict(sweep.leaves(tables)).get(("optimizer", "kind"), "sgd") != "sgd":
+        return False
+    problem = tables.get("problem")
+    if problem == protocol.problem or protocol is protocols.FORMER:
+        return problem == protocol.problem
+    keys = study_keys.section_keys("problem", [protocol.problem["kind"]])
+    try:
+        values = schema.read_table(problem, keys, "problem")
+    except ConfigError:  # it has another kind, or a sweep
+        return False
+    return values == schema.read_table(protocol.problem, keys, "problem")
+
+
+def _writes_rate(optimizer: Table) -> bool:
+    """Return whether a search would replace a value of an [optimizer] table."""
+    is_rescaled = optimizer.get("raw_lr") or optimizer.get("reference_batch")
+    is_nesterov = optimizer.get("nesterov", True)
+    return bool({"lr", "momentum"} & optimizer.keys() or is_rescaled or not is_nesterov)
+
+
+def _is_open(tables: Table, key: str) -> bool:
+    return any(_omits(table, key, tables) for table in _list_tables(tables, key))
+
+
+def _list_tables(tables: Table, key: str) -> list[Table]:
+    """Return the alternative tables that may hold a key; none if they are invalid."""
+    section = tables.get(key.partition(".")[0], {})
+    listed = section if isinstance(section, list) else [section]
+    return listed if all(isinstance(table, dict) for table in listed) else []
+
+
+def _omits(table: Table, key: str, tables: Table) -> bool:
+    if key == MOMENTUM and table.get("kind", "sgd") != "sgd":
+        return False
+    if key == BUDGET and budgets.lacks_steps(tables):
+        return True
+    return key.partition(".")[2] not in table
+
+
+def _read_largest(tables: Table, key: str, default: int) -> int:
+    """Return the largest value of an integer key; expansion reports invalid ones."""
+    counts = []
+    for table in _list_tables(tables, key):
+        value = table.get(key.partition(".")[2], default)
+        counts += value if isinstance(value, list) else [value]
+    valid = [count for count in counts if isinstance(count, int) and count > 0]
+    return max(valid, default=default)
+
+
+def _keep_own_rates(tables: Table) -> Table:
+    """Keep an algorithm's own rate from being scaled as if it were all-reduce's."""
+    algorithms = []
+    for algorithm in _list_tables(tables, "algorithm.optimizer"):
+        own = algorithm.get("optimizer")
+        if isinstance(own, dict) and "lr" in own and _is_open(tables, SCALING):
+            algorithms.append(algorithm | {"optimizer": {"scaling": "linear"} | own})
+        else:
+            algorithms.append(algorithm)
+    return tables | {"algorithm": algorithms} if algorithms else tables

@@ -1,0 +1,169 @@
+"""The shipped search that is nearest to a cell, and the settings that it gives."""
+
+import math
+import statistics
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import identity, tuned
+from dsgd_bench.config.cells import protocols, search_fit
+from dsgd_bench.config.cells.protocols import Protocol, Search
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
+from dsgd_bench.spec.own_batch import ACCUMULATION
+from dsgd_bench.spec.trial import SlowdownSpec, Trial
+from dsgd_bench.spec.tuning import SearchRecord
+
+LR, MOMENTUM, EPOCHS = "optimizer.lr", "optimizer.momentum", "budget.epochs"
+
+NEUTRAL_SETTINGS = {
+    *("kind", "rule", "buckets", "bucket_bytes"),
+    *(DROP_STRAGGLERS, ACCUMULATION, communication.KEY),
+}
+"""Algorithm settings that may differ from a search's."""
+
+ASSUMED_RATIOS, SLOWEST_RATIO = {1: protocols.SMALL_RATIO, 2: 0.47}, 1.88
+"""On unknown links, each accumulation assumes the network on which it would be best."""
+
+BUDGET_MARGIN = 3
+"""Factor on a searched budget, which is tight, if a cell may train more slowly."""
+
+
+def apply(trial: Trial) -> Trial:
+    """Return a trial with the searched values of the keys that are not written.
+
+    They depend only on the cell, so this also serves a trial whose network has changed.
+    """
+    protocol = protocols.CURRENT if trial.protocol else protocols.FORMER
+    search = find_search(trial, protocol)
+    if search is None:
+        return trial
+    before, origins = trial, dict(trial.origins)
+    # Fewer ranks than were searched keep the rate per sample, and more ranks the steps.
+    growth = compare_batches(trial, search)
+    chosen: Table = {}
+    if origins["rate"] != "written":
+        optimizer = trial.optimizer
+        if trial.protocol:
+            optimizer = structs.replace(optimizer, reference_batch=0, nesterov=True)
+        scaling = optimizer.scaled_lr(trial.step_batch * trial.ranks) / optimizer.lr
+        chosen[LR] = float(f"{search.lr * min(growth, 1) / scaling:.4g}")
+        chosen[MOMENTUM], origins["rate"] = search.momentum, "searched"
+        trial = tuned.with_settings(structs.replace(trial, optimizer=optimizer), chosen)
+    is_tuned = bool(chosen) and is_as_searched(trial, protocol)
+    if origins["budget"] != "written":
+        epochs = search.budget * max(growth, 1)
+        if trial.protocol and not (is_tuned and _needs_searched_epochs(trial)):
+            epochs *= BUDGET_MARGIN
+        chosen[EPOCHS], origins["budget"] = round(epochs, 1), "searched"
+        budget = structs.replace(trial.budget, epochs=chosen[EPOCHS])
+        trial = structs.replace(trial, budget=budget)
+    if not is_tuned:
+        return structs.replace(trial, origins=origins)
+    record = _build_record(trial, search, protocol, chosen)
+    if not trial.protocol:
+        default = trial.tuning.default if trial.tuning else before.flat()
+        record = structs.replace(record, default={key: default[key] for key in chosen})
+    return structs.replace(trial, origins=origins, tuning=record)
+
+
+def has_search(trial: Trial) -> bool:
+    """Return whether a trial has a value from `apply`."""
+    has_rate = trial.protocol and trial.origins.get("rate") == "searched"
+    return has_rate or trial.origins.get("budget") == "searched"
+
+
+def find_search(trial: Trial, protocol: Protocol) -> Search | None:
+    """Return the search of a trial's form with the nearest size, and then network."""
+    if trial.optimizer.kind != "sgd" or trial.ranks_per_worker > 1:
+        return None
+    facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
+    # The models of every form of all-reduce depend only on the global batch.
+    is_baseline = BASELINE in (facts.name, facts.form_of) or facts.balances
+    kind = BASELINE if is_baseline and not facts.is_plugin else facts.name
+    rows = [search for search in protocol.read_searches() if search.kind == kind]
+    exact = [row for row in rows if row.accumulation == accumulation or is_baseline]
+    known_ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
+    ratio = known_ratio or protocols.SMALL_RATIO
+    if known_ratio is None and trial.compute.parameters:
+        ratio = ASSUMED_RATIOS.get(accumulation, SLOWEST_RATIO)
+    is_former = protocol is protocols.FORMER
+    may_be_late = is_former and known_ratio is None and ratio == protocols.SMALL_RATIO
+    late_ratios = protocols.FORMER_LATE_RATIOS if may_be_late else {}
+
+    def distance(search: Search) -> tuple[float, bool, float]:
+        size_distance = abs(math.log(compare_batches(trial, search)))
+        assumed = late_ratios.get(search.ranks, ratio)
+        delays = search_fit.compare_delays(trial, assumed, search.transfer_ratio)
+        return size_distance, search.accumulation != accumulation, delays
+
+    return min(exact if exact or is_former else rows, key=distance, default=None)
+
+
+def compare_batches(trial: Trial, search: Search) -> float:
+    """Return a trial's global batch over that of a search."""
+    batches = trial.ranks * trial.mean_step_batch / trial.problem.batch
+    return batches / search.ranks / search.accumulation
+
+
+def is_as_searched(trial: Trial, protocol: Protocol) -> bool:
+    """Return whether a trial has the protocol's optimizer, scoring and settings."""
+    optimizer = identity.non_default_values(trial.optimizer)
+    for key in ("lr", "momentum", "reference_batch"):
+        optimizer.pop(key, None)
+    if trial.protocol:  # a search without momentum turns it off
+        optimizer["nesterov"] = True
+    settings = identity.non_default_values(trial.algorithm)
+    relevant = {key: settings[key] for key in settings.keys() - NEUTRAL_SETTINGS}
+    return (
+        optimizer == protocol.optimizer
+        and relevant == protocol.settings.get(trial.algorithm.kind, {})
+        and bool(trial.measure.average_window) == ("average_window" in protocol.measure)
+    )
+
+
+def _needs_searched_epochs(trial: Trial) -> bool:
+    """Return whether nothing makes the target harder to reach than in the search."""
+    measure, searched = trial.measure, protocols.CURRENT.measure
+    is_easier = (measure.target_loss or 0) >= searched["target"]["loss"]
+    return is_easier and measure.average_window == searched["average_window"]
+
+
+def _build_record(
+    trial: Trial, search: Search, protocol: Protocol, chosen: Table
+) -> SearchRecord:
+    record = SearchRecord(
+        fingerprint=search.protocol,
+        backend="simulator",
+        chosen=chosen,
+        default=chosen,
+        trials=search.candidates,
+        diverged=search.diverged,
+        runs=search.runs,
+        steps=search.gradients,
+        first_seed=protocols.FIRST_SEED,
+        seeds=search.seeds,
+        at_edge=(LR,) if search.at_edge and search.epochs < math.inf else (),
+        compared=False,
+        crossing="sustained",
+        spread=_estimate_spread(search, protocol),
+        transfer_ratio=search.transfer_ratio or None,
+        global_batch=search.ranks * search.accumulation * protocol.problem["batch"],
+    )
+    is_slowed = trial.slowdown != SlowdownSpec(links=trial.slowdown.links)
+    return record.for_other_slowdown() if is_slowed else record
+
+
+def _estimate_spread(search: Search, protocol: Protocol) -> float | None:
+    """Pool a search's variance with that of its size, because it has few seeds."""
+    if not search.spread:
+        return None
+    pooled = statistics.fmean(
+        other.spread**2
+        for other in protocol.read_searches()
+        if other.ranks == search.ranks and other.spread
+    )
+    return round(math.sqrt((search.spread**2 + pooled) / 2), 3)

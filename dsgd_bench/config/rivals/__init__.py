@@ -1,1 +1,0 @@
-"""The rivals of a sweep: their forms, large messages, and searched settings."""

@@ -1,0 +1,86 @@
+"""The rows of the sweep with the settings under which earlier releases named them.
+
+FOM names and CSV columns hold the settings that vary in a study. Further forms and
+other searches would thus rename the released cells, and move their columns.
+"""
+
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from dsgd_bench.analysis.labels import PARAMETERS_KEY
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.config.cells import forms, resolve
+from dsgd_bench.config.cells.protocols import CURRENT, FORMER
+from dsgd_bench.config.cells.searches import EPOCHS, LR, MOMENTUM
+from dsgd_bench.spec.own_batch import ACCUMULATION
+
+REFERENCE_RANKS, MAX_ACCUMULATION = 8, 4
+REFERENCE_BATCH = "optimizer.reference_batch"
+
+
+def list_first_version_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the rows that version 1 of the sweep had, with its settings."""
+    former = []
+    for row in rows:
+        trial = row.trial
+        if "protocol" not in trial.factors:
+            former.append(row)
+            continue
+        is_large = PARAMETERS_KEY in trial.factors
+        is_new_form = trial.facts and trial.facts.balances and not is_large
+        if trial.settings.get(ACCUMULATION, 1) <= (
+            1 if is_new_form else MAX_ACCUMULATION
+        ):
+            former.append(replace(row, trial=_with_first_settings(trial)))
+    return former
+
+
+def _with_first_settings(trial: TrialInfo) -> TrialInfo:
+    factors, record = dict(trial.factors), trial.tuning
+    count = trial.settings.get(ACCUMULATION, 1)
+    size = max(trial.ranks, REFERENCE_RANKS)
+    defaults = {key: resolve.DIGITS_DEFAULTS[key] for key in (LR, MOMENTUM)}
+    if trial.origins.get("rate") != "written":
+        batch = factors["problem.batch"] * trial.accumulation // count
+        factors |= {"optimizer.nesterov": False, REFERENCE_BATCH: batch * size}
+    elif factors[LR] == defaults[LR]:  # only a written rate was kept from growing
+        factors[REFERENCE_BATCH] //= count
+    if factors["problem.batch"] == CURRENT.problem["batch"]:
+        factors[REFERENCE_BATCH] *= FORMER.problem["batch"] // CURRENT.problem["batch"]
+
+    growth = size / REFERENCE_RANKS * round(math.sqrt(count), 1)
+    epochs = resolve.DIGITS_DEFAULTS[resolve.BUDGET]["epochs"] * growth
+    has_target = factors["measure.target.loss"] == FORMER.measure["target"]["loss"]
+    if record and EPOCHS in record.chosen and has_target:
+        record = structs.replace(record, default={EPOCHS: epochs})
+    else:
+        record = None
+        if trial.origins.get("rate") != "written":
+            factors |= defaults
+        if trial.origins.get("budget") != "written" and factors[EPOCHS]:
+            factors[EPOCHS] = epochs
+    label = trial.label
+    buckets = forms.count_buckets(factors.get(PARAMETERS_KEY, 0))
+    if trial.settings.get("buckets") == buckets:
+        label = re.sub(r"buckets \d+", f"buckets {forms.BUCKETS}", label)
+    return replace(trial, factors=factors, tuning=record, origins={}, label=label)
+
+
+def list_plain_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the rows of 0.8.0, which had no large messages, forms or own budgets."""
+    plain = []
+    for row in rows:
+        trial, record = row.trial, row.trial.tuning
+        if PARAMETERS_KEY in trial.factors or ACCUMULATION in trial.settings:
+            continue
+        if record and EPOCHS in record.chosen and EPOCHS in record.default:
+            chosen = {key: x for key, x in record.chosen.items() if key != EPOCHS}
+            factors = {**trial.factors, EPOCHS: record.default[EPOCHS]}
+            tuning = structs.replace(record, chosen=chosen)
+            trial = replace(trial, factors=factors, tuning=tuning)
+        plain.append(replace(row, trial=trial))
+    return plain

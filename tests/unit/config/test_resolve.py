@@ -1,0 +1,108 @@
+"""Each key of a cell is written, searched, from the pilot or a default."""
+
+import pytest
+from msgspec import structs
+
+from dsgd_bench import simulate
+from dsgd_bench.cli import dispatch
+from dsgd_bench.config import read_study
+from dsgd_bench.config.cells import resolve, search_fit
+from dsgd_bench.config.cells.protocols import CURRENT
+from dsgd_bench.config.networks import with_simulated_network
+from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.report.tables import applied_settings
+
+CELL = "algorithm.kind=sgp", "slowdown.kind=none", "study.ranks=8"
+
+(SEARCH,) = (x for x in CURRENT.read_searches() if (x.kind, x.ranks) == ("sgp", 8))
+SEARCHED = SEARCH.lr, SEARCH.momentum, True
+
+
+def read_cell(*changes):
+    (trial,) = with_simulated_network(read_study("sweep", [*CELL, *changes])).trials
+    return trial
+
+
+def read_rate(trial):
+    optimizer = scale_optimizer(trial, trial.ranks)
+    return optimizer.lr, optimizer.momentum, optimizer.nesterov
+
+
+@pytest.mark.parametrize(
+    ("change", "written", "rate", "epochs"),
+    [
+        ("study.budget.epochs=9", "budget", SEARCHED, 9),
+        ("measure.target.loss=0.2", "target", SEARCHED, SEARCH.budget),
+        ("measure.target.loss=0.05", "target", SEARCHED, 3 * SEARCH.budget),
+        ("optimizer.lr=0.2", "rate", (0.2, 0.3, False), 3 * SEARCH.budget),
+        ("algorithm.optimizer.lr=0.2", "rate", (0.2, 0.3, False), 3 * SEARCH.budget),
+        ("optimizer.momentum=0", "rate", (0.36, 0, False), 3 * SEARCH.budget),
+        ("optimizer.nesterov=false", "rate", (0.36, 0.3, False), 3 * SEARCH.budget),
+    ],
+)
+def test_writing_one_key_discards_no_other(change, written, rate, epochs):
+    trial = read_cell(change)
+    origins = {"target": "default", "rate": "searched", "budget": "searched"}
+    assert trial.origins == origins | {written: "written"}
+    assert read_rate(trial) == rate
+    assert trial.budget.epochs == pytest.approx(epochs)
+    assert (trial.tuning is None) == (written == "rate")
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "problem.dtype=float32",
+        "problem.shards.by=even",
+        "optimizer.kind=sgd",
+        "optimizer.weight_decay=0",
+        "optimizer.raw_lr=false",
+        "optimizer.nesterov=true",
+        "compute.accumulation=1",
+        "study.ranks_per_worker=1",
+    ],
+)
+def test_writing_a_default_changes_nothing(change):
+    assert read_cell(change) == read_cell()
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["optimizer.weight_decay=0.01", "algorithm.graph=ring", "measure.average_window=0"],
+)
+def test_other_settings_keep_the_rate_but_are_not_tuned(change):
+    trial = read_cell(change)
+    assert (read_rate(trial), trial.tuning) == (SEARCHED, None)
+
+
+def test_a_limit_in_seconds_joins_the_searched_budget():
+    budget = read_cell("study.budget.seconds=5").budget
+    assert (budget.seconds, budget.epochs) == (5, SEARCH.budget)
+
+
+def test_latency_counts_as_a_delay_of_updates():
+    slow = "network.preset=ethernet-10", "network.inter_node.latency=0.1"
+    assert not search_fit.is_near_search(read_cell("algorithm.kind=dasgd", *slow))
+
+
+def test_a_written_key_precedes_the_pilot():
+    study = read_study("sweep", [*CELL, "optimizer.kind=adamw"])
+    assert resolve.list_for_pilot(study) == list(resolve.KEYS.values())
+    pilot = {"target_loss": 0.5, "lr": 0.01, "samples": 999}
+    piloted = structs.replace(study, tables=study.tables | {resolve.PILOT: pilot})
+    study = read_study(piloted, {"optimizer.lr": 0.02})
+    (trial,) = study.trials
+    assert resolve.list_for_pilot(study) == []
+    assert trial.origins == {"target": "pilot", "rate": "written", "budget": "pilot"}
+    assert (trial.optimizer.lr, trial.budget.samples) == (0.02, 999)
+
+
+@pytest.mark.usefixtures("no_figures")
+def test_the_plan_and_the_report_show_the_applied_rate(capsys, tmp_path):
+    changes = [*CELL, "study.ranks=2", "optimizer.lr=0.2", "study.budget.steps=4"]
+    assert dispatch.main(["plan", "sweep", *(f"--set={x}" for x in changes)]) == 0
+    results = simulate(read_study("sweep", changes), results=tmp_path, progress=False)
+    table = applied_settings.build_table(results.report.studies[0])
+    for text in capsys.readouterr().out, repr(table):
+        assert "0.05, 0.3 (written)" in text
+        assert "0.1 (default)" in text
