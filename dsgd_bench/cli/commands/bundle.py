@@ -62,6 +62,10 @@ def execute(arguments: argparse.Namespace) -> int:
     size = out.stat().st_size / 1e6
     names = ", ".join(study.name for study in studies)
     printing.print_line(f"bundle: {out}, {size:.1f} MB, {runs} trials of {names}")
+    if written.kept:
+        printing.print_line(
+            f"the earlier {out} has other traces, and is now {written.kept}"
+        )
     _warn_about_missing_trials(arguments.results)
     printing.print_lines(_format_members(written.members))
     printing.print_lines(policy.describe())

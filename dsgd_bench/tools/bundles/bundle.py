@@ -26,7 +26,12 @@ from dsgd_bench.report.export.summary_files import JSON_SCHEMA_VERSION
 from dsgd_bench.report.file_names import FIGURES, JSON, SERVERS, VALIDATION
 from dsgd_bench.report.report import Report, read_report, render_text_files
 from dsgd_bench.report.tables import renderers
-from dsgd_bench.tools.bundles import bundle_revisions, bundle_unpacking, bundle_verdicts
+from dsgd_bench.tools.bundles import (
+    bundle_revisions,
+    bundle_target,
+    bundle_unpacking,
+    bundle_verdicts,
+)
 from dsgd_bench.tools.bundles.bundle_comparison import (
     RELATIVE_TOLERANCE,
     ReportComparison,
@@ -72,11 +77,14 @@ class BundleContents:
         Size in bytes of every file, by its path in the bundle.
     plugins : tuple of str
         Plug-ins whose source code is in the traces.
+    kept : Path or None
+        The new name of an earlier bundle that has other traces.
     """
 
     report: Report
     members: Mapping[str, int]
     plugins: tuple[str, ...]
+    kept: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -121,9 +129,12 @@ def create_bundle(
     ------
     TraceError
         If there is no finished or failed trial.
+    ConfigError
+        If `out` is a file that is not a bundle.
     OSError
         If `out` cannot be written.
     """
+    bundle_target.list_earlier_traces(out)  # fails before the slow part
     original = read_report(*folders)
     with tempfile.TemporaryDirectory() as scratch:
         root = Path(scratch).absolute()
@@ -140,8 +151,8 @@ def create_bundle(
             "code": code_digest(),
         }
         (root / MANIFEST).write_text(json.dumps(manifest) + "\n", encoding="utf-8")
-        members = _pack(root, out)
-    return BundleContents(original, members, tuple(sorted(staging.plugins)))
+        members, kept = _pack(root, out)
+    return BundleContents(original, members, tuple(sorted(staging.plugins)), kept)
 
 
 def check_bundle(bundle: Path, max_bytes: int | None = None) -> BundleCheck:
@@ -205,24 +216,27 @@ def _readme(report: Report) -> str:
     )
 
 
-def _pack(root: Path, out: Path) -> dict[str, int]:
-    """Write a folder and its checksums to `out`; return the size of every file."""
+def _pack(root: Path, out: Path) -> tuple[dict[str, int], Path | None]:
+    """Write a folder and its checksums to `out`; return the sizes and any kept file."""
     paths = sorted(path for path in root.rglob("*") if path.is_file())
     members = {path.relative_to(root).as_posix(): path for path in paths}
-    sums = []
+    digests = {}
     for name, path in members.items():
         with path.open("rb") as file:
-            sums.append(f"{hashlib.file_digest(file, 'sha256').hexdigest()}  {name}\n")
-    (root / CHECKSUM_FILE).write_text("".join(sums), encoding="utf-8")
+            digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
+    sums = "".join(f"{digest}  {name}\n" for name, digest in digests.items())
+    (root / CHECKSUM_FILE).write_text(sums, encoding="utf-8")
     members = {CHECKSUM_FILE: root / CHECKSUM_FILE} | members
     top = out.name.partition(".")[0] or "bundle"
-    with files.atomic_replace(out) as part, tarfile.open(part, "w:gz") as archive:
-        for name, path in members.items():
-            member = tarfile.TarInfo(f"{top}/{name}")  # no owner or timestamp
-            member.size, member.mode = path.stat().st_size, 0o644
-            with path.open("rb") as file:
-                archive.addfile(member, file)
-    return {name: path.stat().st_size for name, path in members.items()}
+    with files.atomic_replace(out) as part:
+        with tarfile.open(part, "w:gz") as archive:
+            for name, path in members.items():
+                member = tarfile.TarInfo(f"{top}/{name}")  # no owner or timestamp
+                member.size, member.mode = path.stat().st_size, 0o644
+                with path.open("rb") as file:
+                    archive.addfile(member, file)
+        kept = bundle_target.keep_earlier(out, digests.values())
+    return {name: path.stat().st_size for name, path in members.items()}, kept
 
 
 def _compare(report: Report, root: Path) -> ReportComparison:

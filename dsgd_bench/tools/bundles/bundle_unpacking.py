@@ -14,7 +14,7 @@ import shutil
 import tarfile
 import zlib
 from collections.abc import Callable, Generator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path, PurePosixPath
 from typing import IO, Any, cast
 
@@ -86,6 +86,18 @@ def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
             "it again, or create one with dsgd-bench bundle"
         ) from None
     return count
+
+
+def read_checksums(bundle: Path) -> dict[str, str]:
+    """Return a bundle's list of checksums, unverified; empty for any other file."""
+    with (
+        suppress(TraceError, *CORRUPTION_ERRORS),
+        closing(_members(bundle, size_limit(files.size(bundle)))) as members,
+    ):
+        for name, content in members:
+            if name == CHECKSUM_FILE:
+                return _read_sums(content)
+    return {}
 
 
 class _BoundedStream:

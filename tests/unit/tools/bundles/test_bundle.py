@@ -7,7 +7,7 @@ import tarfile
 
 import pytest
 
-from dsgd_bench.errors import TraceError
+from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.tools.bundles import bundle
 from tests.support.runs import synthetic
 
@@ -55,6 +55,32 @@ def test_bundle_reproduces_its_tables(bundle_path):
     assert result.files == len(contents(bundle_path)) - 1
     names = [study.name for study in result.report.studies]
     assert names == ["papers in first", "papers in second"]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_figures")
+def test_only_a_bundle_whose_traces_remain_is_replaced(results, tmp_path):
+    out = tmp_path / "papers.tar.gz"
+    out.touch()
+    for folder in results / "first", results / "first", results:
+        assert bundle.create_bundle([folder], out).kept is None
+    assert list(tmp_path.iterdir()) == [out]
+    for number, place in enumerate(("second", "first"), start=1):
+        earlier = out.read_bytes()
+        kept = bundle.create_bundle([results / place], out).kept
+        assert (kept.name, kept.read_bytes()) == (f"papers.{number}.tar.gz", earlier)
+
+
+@pytest.mark.parametrize("is_tar", [False, True])
+def test_another_file_is_not_overwritten(results, tmp_path, is_tar):
+    out = tmp_path / "mine"
+    out.write_text("[study]")
+    if is_tar:
+        pack({"mine/study.toml": b"[study]"}, out)
+    before = out.read_bytes()
+    with pytest.raises(ConfigError, match="is not a bundle"):
+        bundle.write_bundle([results], out)
+    assert out.read_bytes() == before
 
 
 def test_readme_describes_the_contents_and_how_to_rerun(bundle_path):
