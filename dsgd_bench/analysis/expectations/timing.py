@@ -5,9 +5,15 @@ seconds per exchange.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
-from dsgd_bench.analysis.aggregation import RunGroup
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.aggregation import (
+    RunGroup,
+    censored_time_to_target,
+    pair_by_repeat,
+)
+from dsgd_bench.analysis.comparison import ConfigSummary, is_reference
 from dsgd_bench.analysis.expectations.findings import (
     HOLDS,
     NOT_MEASURED,
@@ -25,10 +31,14 @@ from dsgd_bench.analysis.expectations.findings import (
     straggler_configs,
 )
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
+from dsgd_bench.analysis.stats.paired import compare_pairs
+from dsgd_bench.analysis.winners import median_seconds
 
 MAX_WAITING_FRACTION = 0.05
 """Largest fraction of time spent waiting that still counts as not waiting."""
+SLOW_LINK_RATIO = 0.1
+"""Ratio of transfer to gradient time above which links count as slow."""
 OVERLAP_TOLERANCE = 0.1
 """Relative noise tolerance when overlapped and sequential exchanges are compared."""
 MIN_DECISIVE_FACTOR = 4.0
@@ -39,7 +49,7 @@ LOCK_WAIT_REASON = (
 )
 """Explanation of waiting in asynchronous algorithms that have no helper thread."""
 
-BUSY_PARTNER_REASON = "with large messages, an averaging waits for a partner's transfer"
+BUSY_PARTNER_REASON = "on slow links, an averaging waits for a partner's transfer"
 
 
 def check_synchronous_slowdown(
@@ -130,7 +140,8 @@ def check_faster_to_target(
     summaries: Sequence[ConfigSummary],
 ) -> Iterator[ExpectationFinding]:
     """Compare the time to the target with AllReduce-SGD's under a slowdown."""
-    for summary, _, factor in straggler_configs(summaries):
+    for config, _, factor in straggler_configs(summaries):
+        summary = _with_reference(config, summaries)
         row = summary.group.first
         if (
             factor < MIN_DECISIVE_FACTOR
@@ -158,6 +169,33 @@ def check_faster_to_target(
             )
 
 
+def _list_references(
+    summary: ConfigSummary, summaries: Sequence[ConfigSummary]
+) -> list[ConfigSummary]:
+    """Return the forms of AllReduce-SGD in the same condition, the plain one first."""
+    forms = []
+    for other in summaries:
+        facts = facts_of(other)
+        is_form = other.is_reference or (facts and is_reference(facts.form_of))
+        condition = other.case, other.trial.slowdown
+        if is_form and condition == (summary.case, summary.trial.slowdown):
+            forms.append(other)
+    return sorted(forms, key=lambda x: (not x.is_reference, x.trial.accumulation))
+
+
+def _with_reference(
+    summary: ConfigSummary, summaries: Sequence[ConfigSummary]
+) -> ConfigSummary:
+    """Compare with AllReduce-SGD's fastest form if the plain one did not run."""
+    if summary.reference or not (forms := _list_references(summary, summaries)):
+        return summary
+    reference = min(forms, key=median_seconds).group
+    pairs = pair_by_repeat(summary.group.rows, reference.rows, censored_time_to_target)
+    comparison = compare_pairs(pairs)
+    ratio = comparison.ratio if comparison else None
+    return replace(summary, reference=reference, relative_to_reference=ratio)
+
+
 def check_random_delays(
     summaries: Sequence[ConfigSummary],
 ) -> Iterator[ExpectationFinding]:
@@ -169,24 +207,15 @@ def check_random_delays(
         summary for summary in claiming if summary.group.first.trial.random_slowdown
     ]
     for summary in randomly_delayed:
-        row = summary.group.first
-        reference = next(
-            (
-                other.relative_to_baseline
-                for other in summaries
-                if other.is_reference
-                and (other.case, other.group.first.trial.slowdown)
-                == (summary.case, row.trial.slowdown)
-            ),
-            None,
-        )
+        forms = _list_references(summary, summaries)
+        reference = next(filter(None, (x.relative_to_baseline for x in forms)), None)
         if summary.relative_to_baseline is None or reference is None:
             yield not_checked(summary, "needs AllReduce-SGD and runs without slowdown")
             continue
         ratio = summary.relative_to_baseline.value / reference.value
         yield check_range(summary, ratio, high=1 + OVERLAP_TOLERANCE)
     if claiming and not randomly_delayed:
-        yield not_checked(None, "the study has no random slowdown")
+        yield not_checked(None, "none of these algorithms ran with a random slowdown")
 
 
 def check_slow_network(
@@ -195,7 +224,8 @@ def check_slow_network(
     """Report that the papers' claims about slow networks are not checked."""
     if any(_has_claim(summary, "slow-network") for summary in summaries):
         has_slow_links = any(
-            "links" in summary.group.first.trial.slowdown for summary in summaries
+            "links" in summary.trial.slowdown or _has_slow_links(summary)
+            for summary in summaries
         )
         no_links_reason = "the study has no slow links"
         yield not_checked(
@@ -213,17 +243,31 @@ def check_no_waiting(
         accumulates = summary.group.first.trial.settings.get("accumulate", True)
         if not (algorithm and algorithm.waits_for == "none" and accumulates):
             continue
-        has_large_messages = summary.trial.factors.get("compute.parameters")
-        if algorithm.traffic == "pairs" and has_large_messages:
-            yield not_checked(summary, BUSY_PARTNER_REASON)
-        else:
-            why = f"{LOCK_WAIT_REASON}; " if algorithm.in_turn else ""
-            yield check_range(
-                summary,
-                _waiting_percent(summary.group),
-                high=100 * MAX_WAITING_FRACTION,
-                why=why + describe_run_conditions(summary),
-            )
+        why = f"{LOCK_WAIT_REASON}; " if algorithm.in_turn else ""
+        finding = check_range(
+            summary,
+            _waiting_percent(summary.group),
+            high=100 * MAX_WAITING_FRACTION,
+            why=why + describe_run_conditions(summary),
+        )
+        has_busy_partners = algorithm.traffic == "pairs" and _has_slow_links(summary)
+        if has_busy_partners and finding.verdict != HOLDS:
+            finding = not_checked(summary, BUSY_PARTNER_REASON)
+        yield finding
+
+
+def _has_slow_links(summary: ConfigSummary) -> bool:
+    """Return whether the measured transfers were long in relation to the gradients."""
+
+    def transfer_ratio(run: RunMetrics) -> float | None:
+        seconds = run.times.seconds
+        overlapped = (run.times.overlapped or 0.0) * run.trial.workers
+        compute = seconds.get("compute")
+        return (
+            (seconds.get("transfer", 0.0) + overlapped) / compute if compute else None
+        )
+
+    return (summary.group.median(transfer_ratio) or 0.0) > SLOW_LINK_RATIO
 
 
 def check_server_waiting(
@@ -297,9 +341,13 @@ def _runs_independently(summary: ConfigSummary) -> bool:
 
 
 def _has_claim(summary: ConfigSummary, claim: str) -> bool:
-    """Return whether a paper makes this claim about a configuration's algorithm."""
+    """Return whether a paper makes this claim about any form of an algorithm."""
     algorithm = facts_of(summary)
-    return algorithm is not None and claim in algorithm.claims
+    if algorithm is None:
+        return False
+    row = algorithm.form_of or summary.trial.algorithm
+    forms = [x for kind, x in ALGORITHMS.items() if (x.form_of or kind) == row]
+    return any(claim in form.claims for form in (algorithm, *forms))
 
 
 def _waiting_percent(group: RunGroup) -> float | None:

@@ -151,9 +151,8 @@ def test_waiting_for_a_partners_large_message_fails_no_check():
     runs = []
     for trace in traces.values():
         wait(trace)
-        run = summarize(trace)
-        factors = {**run.trial.factors, "compute.parameters": 10**6}
-        runs.append(replace(run, trial=replace(run.trial, factors=factors)))
+        trace.arrays["transfer"] += synthetic.COMPUTE_SECONDS
+        runs.append(summarize(trace))
     findings = check_no_waiting(compare_configs(group_runs(runs)))
     verdicts = {x.subject.partition(",")[0]: x.verdict for x in findings}
     assert verdicts == {

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+import dsgd_bench as db
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support.runs.expectation_studies import (
@@ -39,14 +40,18 @@ def make_slowdown_random(trace):
     trace.trial = msgspec.structs.replace(trace.trial, slowdown=spec)
 
 
-def test_random_delays_must_not_cost_more_than_in_allreduce():
-    traces = study_traces(["allreduce", "dpsgd"])
-    for kind in ("allreduce", "dpsgd"):
+@pytest.mark.parametrize(
+    ("baseline", "rival"),
+    [("allreduce", "dpsgd"), ("allreduce", "sgp"), ("allreduce-bucketed", "osgp")],
+)
+def test_random_delays_must_not_cost_more_than_in_allreduce(baseline, rival):
+    traces = study_traces([baseline, rival])
+    for kind in baseline, rival:
         make_slowdown_random(traces[kind, FACTOR])
     result = results_by_name(traces)
     assert result["jitter"].verdict == HOLDS
     assert "all-wait" not in result
-    stretch(traces["dpsgd", FACTOR], 1.5)
+    stretch(traces[rival, FACTOR], 1.5)
     assert verdict_of("jitter", traces) == FAILS
 
 
@@ -55,3 +60,42 @@ def test_faster_to_target_is_not_checked_if_all_miss():
     for trace in traces.values():
         trace.arrays["loss_of_mean"] += 9.0
     assert verdict_of("first-to-target", traces) == NOT_CHECKED
+
+
+def test_a_form_stands_for_its_algorithm():
+    traces = study_traces(["allreduce-bucketed", "adpsgd", "odsgd-colocated"])
+    results = results_by_name(traces)
+    assert results["first-to-target"].verdict == HOLDS
+    assert "slow-network" in results
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, HOLDS),
+        ({"compute.parameters": 1000}, HOLDS),
+        ({"compute.parameters": 50_000_000}, NOT_CHECKED),
+        ({"network.wire_bytes": 200_000_000}, NOT_CHECKED),
+        ({"network.inter_node.bandwidth": 2e4}, NOT_CHECKED),
+        ({"slowdown.links.bandwidth": 2e4}, NOT_CHECKED),
+    ],
+    ids=str,
+)
+@pytest.mark.slow
+def test_waiting_for_a_partner_is_excused_by_slow_transfers(
+    changes, expected, tmp_path
+):
+    tables = {
+        "study": {"ranks": 4, "budget": {"steps": 12}},
+        "problem": {"kind": "quadratic", "dimension": 100},
+        "algorithm": {"kind": ["adpsgd", "adpsgd-overlapped"]},
+        "compute": {"mode": "emulated", "seconds": 0.1},
+        "network": {"preset": "ethernet-10", "ranks_per_node": 1},
+    }
+    results = db.simulate(
+        db.read_study(tables, changes), results=tmp_path, progress=False
+    )
+    verdicts = {
+        x.expectation.name: x.verdict for x in results.report.studies[0].answers
+    }
+    assert verdicts["nobody-waits"] == expected
