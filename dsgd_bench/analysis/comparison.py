@@ -143,9 +143,15 @@ class ConfigSummary:
         return phases[0] if 2 * len(phases) > len(self.group.rows) else None
 
     @property
+    def is_unstable(self) -> bool:
+        """Whether it has a median time to target although a run diverged."""
+        has_diverged = self.group.statuses["diverged"] > 0
+        return has_diverged and _median_time_to_target(self.group) < inf
+
+    @property
     def can_win(self) -> bool:
-        """Whether it is no control, and its runs exercised the algorithm."""
-        return not (self.is_control or self.unfinished_phase)
+        """Whether it is stable, not a control, and its runs exercised the algorithm."""
+        return not (self.is_control or self.unfinished_phase or self.is_unstable)
 
     @property
     def reference_missed_target(self) -> bool:

@@ -9,6 +9,7 @@ really fastest, and the probability that any of the k does so is at most 5 %.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil, inf
+from statistics import median
 
 from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
@@ -16,6 +17,7 @@ from dsgd_bench.analysis.aggregation import (
     seconds_per_epoch,
 )
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.alpha_spending import ALPHA, unanimous_pairs
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import Significance
@@ -98,7 +100,7 @@ def find_leader(summaries: Sequence[ConfigSummary]) -> Leader | None:
     if not ranking or median_seconds(ranking[0]) == inf:
         return None
     best, *others = ranking
-    leads = [_test_lead(best, other, len(ranking)) for other in others]
+    leads = [measure_lead(best, other, len(ranking)) for other in others]
     tied = tuple(lead.over for lead in leads if not lead.significant)
     runner_up = reference = None
     if leads:
@@ -118,19 +120,36 @@ def find_leader(summaries: Sequence[ConfigSummary]) -> Leader | None:
 
 def paired_speedup(winner: ConfigSummary, other: ConfigSummary) -> float:
     """Return the speedup in runs with the same seed, or else that of the medians."""
-    speedup = _test_lead(winner, other, candidates=2).speedup
+    speedup = measure_lead(winner, other, candidates=2).speedup
     return speedup or median_seconds(other) / median_seconds(winner)
 
 
 def count_required_runs(summaries: Sequence[ConfigSummary]) -> int:
     """Return the fewest runs with which a lead in one condition can be significant."""
-    # `_test_lead` is one-sided, and the table's tests against the reference two-sided.
+    # `measure_lead` is one-sided, and the tests against the reference two-sided.
     comparisons = ceil(sum(summary.can_win for summary in summaries) / 2)
     tested = sum(bool(x.reference) and not x.is_reference for x in summaries)
     return unanimous_pairs(max(comparisons, tested, 1))
 
 
-def _test_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Lead:
+def split_speedup(winner: ConfigSummary, lead: Lead) -> tuple[float, float] | None:
+    """Return the winner's relative throughput and samples; their ratio is the speedup.
+
+    Throughput counts up to the target, and so includes any final all-reduce.
+    """
+    pairs = pair_by_repeat(winner.group.rows, lead.over.group.rows, _throughput)
+    if not (pairs and lead.speedup):
+        return None
+    throughput = median(own / other for own, other in pairs)
+    return throughput, throughput / lead.speedup
+
+
+def _throughput(run: RunMetrics) -> float | None:
+    epochs, seconds = run.target.epochs, run.target.seconds
+    return epochs / seconds if epochs and seconds else None
+
+
+def measure_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> Lead:
     """Test the lead of `best`, which was selected from `candidates` algorithms."""
     has_target = best.group.first.trial.target
     time = censored_time_to_target if has_target else seconds_per_epoch

@@ -28,6 +28,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     WeightMetrics,
 )
 from dsgd_bench.analysis.metrics.sample_times import SampleTimes, measure_sample_times
+from dsgd_bench.analysis.metrics.shared_cores import estimate_sharing_cost
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
 from dsgd_bench.io.escape import printable
 from dsgd_bench.spec.target_margins import average_margins
@@ -208,6 +209,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         sample_errors=per_sample.errors,
         injected_seconds=per_sample.injected,
         core_waits=per_sample.core_waits,
+        sharing_cost=estimate_sharing_cost(trace),
     )
 
 

@@ -77,12 +77,13 @@ def _format_times_to_target(
     width = min(width, answer_text.MAX_COLUMNS)
     findings = [Note("Finding", text) for text in study.findings]
     notes = (*overview.notes, *findings)
-    parts = [*answer_text.format_answer(replace(overview, notes=notes), width), ""]
+    parts = answer_text.format_answer(replace(overview, notes=notes), width)
     if section := goodput.build_section(study.verdicts):
-        parts += _format_section(section, width)
+        parts += ["", *_format_section(section, width)]
     caveats = study.control_warning, verdict.describe_short_runs(study.verdicts)
     parts += [wrap_paragraph(text, width, "! ") for text in caveats if text]
-    return [*parts, *_format_caveats(study, overview, width)]
+    parts += _format_caveats(study, overview, width)
+    return [*parts, ""] if parts[-1] else parts
 
 
 def _format_study(study: StudyReport, overview: Overview, width: int) -> list[str]:

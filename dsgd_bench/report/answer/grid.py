@@ -9,11 +9,14 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_slowdowns, read_slow_links
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.size_sweeps import choose_size_unit, list_condition_keys
+from dsgd_bench.analysis.ties import Closeness
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer.verdict import Verdict
+from dsgd_bench.report.tables.numbers import format_si
+from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec.own_batch import list_replaced_keys
-from dsgd_bench.spec.trial import format_bit_rate
+from dsgd_bench.spec.trial import SlowdownSpec, format_bit_rate
 
 LARGE_MESSAGES, THROTTLED = "large messages", "throttled"
 
@@ -58,6 +61,23 @@ class Column:
         if self.slowdown == THROTTLED:
             return f"{self.settings} on {THROTTLED} links"
         return self.condition
+
+    @property
+    def full_phrase(self) -> str:
+        """The `phrase`, with the mean of random delays or the throttled bandwidth."""
+        if self.slowdown == THROTTLED:
+            bandwidth = format_si(read_slow_links(self.trial).bandwidth, "bit/s")
+            return f"{self.settings} at {bandwidth}"
+        factors = self.trial.factors
+        if factors.get("slowdown.kind") != "heavy-tailed":
+            return self.phrase
+        spec = SlowdownSpec(
+            "heavy-tailed",
+            factor=factors["slowdown.factor"],
+            alpha=factors["slowdown.alpha"],
+        )
+        delay = kind_of(spec).slowest(1) - 1
+        return f"{self.phrase} (mean {100 * delay:.0f} %)"
 
     @property
     def place(self) -> str:
@@ -126,9 +146,17 @@ def _read_rates(trial: TrialInfo, keys: Sequence[str]) -> list[tuple[str, float]
 def choose_headline(columns: Sequence[Column]) -> Column:
     """Return the result without doubts, at the largest size, with the largest gain."""
 
-    def preference(column: Column) -> tuple[bool, bool, int, float]:
-        verdict = column.verdict
-        return bool(verdict.winner), not verdict.doubts, column.size, column.gain
+    def preference(column: Column) -> tuple[bool, bool, int, float, float]:
+        verdict, close = column.verdict, column.verdict.close_lead
+        is_open = verdict.closeness is Closeness.SEEDS
+        open_gain = close.speedup if close and is_open else None
+        return (
+            bool(verdict.winner),
+            not verdict.doubts,
+            column.size,
+            column.gain,
+            open_gain or 1.0,
+        )
 
     return max(columns, key=preference)
 

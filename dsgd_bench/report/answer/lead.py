@@ -1,12 +1,13 @@
 """The first sentences, which put the verdicts into words and add nothing to them."""
 
 from collections.abc import Sequence
+from itertools import combinations
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.leader import Lead
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import DIVERGED, Column, describe_outcome
 from dsgd_bench.report.answer.verdict import (
     TO_TARGET,
@@ -19,11 +20,12 @@ from dsgd_bench.report.tables.numbers import (
     format_number,
     format_range,
 )
+from dsgd_bench.spec.tuning import TOLERANCE
 
 MAX_NAMES = 5
 """Number of algorithms that a sentence lists before it counts the rest."""
 
-UNBEATEN = "nothing clearly beats the best all-reduce"
+BEST_ALL_REDUCE = "the best all-reduce"
 
 
 def list_stated(headline: Column, columns: Sequence[Column]) -> list[Column]:
@@ -39,25 +41,45 @@ def list_stated(headline: Column, columns: Sequence[Column]) -> list[Column]:
 def write_lead(headline: Column, columns: Sequence[Column]) -> str:
     """Return the largest gains, and then the other conditions at that size."""
     stated = list_stated(headline, columns)
-    sentences = [f"{headline.place}, {describe_verdict(headline.verdict)}."]
+    place = headline.place.removesuffix(headline.phrase) + headline.full_phrase
+    sentences = [f"{place}, {describe_verdict(headline.verdict)}."]
     for column in stated[1:]:
         result = describe_verdict(column.verdict, is_first=False)
-        sentences.append(f"With {column.phrase}, {result}.")
+        sentences.append(f"With {column.full_phrase}, {result}.")
 
     rest = [x for x in _list_others(headline, columns) if x is not stated[-1]]
-    unbeaten = [x.phrase for x in rest if _is_led_by_all_reduce(x.verdict)]
+    unbeaten = [x for x in rest if _is_led_by_all_reduce(x.verdict)]
+    is_best = all(column.verdict.has_best_all_reduce for column in unbeaten)
+    result = f"nothing clearly beats {BEST_ALL_REDUCE if is_best else 'all-reduce'}"
     if len(unbeaten) == len(rest) > 1:
-        sentences.append(f"In the other conditions, {UNBEATEN}.")
+        sentences.append(f"In the other conditions, {result}.")
     elif 0 < len(unbeaten) < MAX_NAMES:
-        conditions = join_names(unbeaten, "or")
-        sentences.append(f"With {conditions}, {UNBEATEN}.")
-    if doubted := sum(bool(x.verdict.doubts) for x in columns if x is not headline):
-        sentences.append(
-            f"Do not rely on {pluralize(doubted, 'other column')} (see below)."
-        )
+        conditions = join_names([column.phrase for column in unbeaten], "or")
+        sentences.append(f"With {conditions}, {result}.")
+    if slowdown := _describe_negative_scaling(columns):
+        sentences.append(slowdown)
     if headline.verdict.configs[0].group.first.fabric == "virtual":
         sentences.append("(Simulated.)")
     return " ".join(sentences)
+
+
+def _describe_negative_scaling(columns: Sequence[Column]) -> str:
+    """Return the worst case in which fewer nodes beat every row on more nodes."""
+    worst, sentence = 1 + TOLERANCE, ""
+    trusted = [column for column in columns if not column.verdict.doubts]
+    for small, large in combinations(trusted, 2):  # a condition's sizes ascend
+        before, after = small.verdict.seconds, large.verdict.seconds
+        if small.condition != large.condition or small.size == large.size:
+            continue
+        if before and after and after / before > worst:
+            worst = after / before
+            condition = f" with {large.phrase}" if large.condition else ""
+            sentence = (
+                f"More {large.unit}s are slower{condition}: at best"
+                f" {format_duration(after)} on {large.size}, against"
+                f" {format_duration(before)} on {small.size}."
+            )
+    return sentence
 
 
 def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
@@ -74,10 +96,12 @@ def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
     if verdict.lead is None:
         return result
     if len(verdict.lead.speedups) == 1:
-        return (
-            f"{result}; with one run each, this is not certain" if is_first else result
-        )
-    return result + _describe_evidence(verdict.lead, verdict)
+        evidence = "; with one run each, this is not decided" if is_first else ""
+    else:
+        evidence = _describe_evidence(verdict.lead, verdict)
+    if verdict.tied:
+        evidence += f". It ties with {join_algorithms(verdict.tied)}"
+    return result + evidence
 
 
 def join_algorithms(configs: Sequence[ConfigSummary]) -> str:
@@ -101,19 +125,30 @@ def _is_led_by_all_reduce(verdict: Verdict) -> bool:
 def _describe_result(winner: ConfigSummary, verdict: Verdict) -> str:
     per_epoch = "" if verdict.measure == TO_TARGET else " per epoch"
     time, lead = format_duration(median_seconds(winner)), verdict.lead
-    if not (lead or verdict.tied):
+    if not lead and len(verdict.leaders) == 1:
         verb = "takes" if per_epoch else "reaches the target in"
         is_alone = verdict.certainty is Certainty.UNOPPOSED
         ending = ", with no other result to compare" if is_alone else ""
         return f"{winner.name} {verb} {time}{per_epoch}{ending}"
 
-    verb = "tie as the fastest" if verdict.tied else "is fastest"
-    result = f"{join_algorithms(verdict.leaders)} {verb}{per_epoch}"
-    subject = f"{winner.name} " if verdict.tied else ""
-    timed = f"{result}, {subject}at {time}"
+    if lead is None and verdict.closeness:
+        return (
+            f"the order{per_epoch} of {join_algorithms(verdict.leaders)} is not"
+            f" decided: {winner.name} takes {time}, and its lead is"
+            f" {verdict.closeness.value}"
+        )
     if lead is None:
-        return timed
-    rival = "the best all-reduce" if verdict.beats_all_reduce else lead.over.name
+        names = join_algorithms(verdict.leaders)
+        return f"{names} tie as the fastest{per_epoch}, {winner.name} at {time}"
+    return _describe_margin(winner, lead, verdict)
+
+
+def _describe_margin(winner: ConfigSummary, lead: Lead, verdict: Verdict) -> str:
+    per_epoch = "" if verdict.measure == TO_TARGET else " per epoch"
+    result = f"{winner.name} is fastest{per_epoch}"
+    timed = f"{result}, at {format_duration(median_seconds(winner))}"
+    is_best = verdict.beats_all_reduce and verdict.has_best_all_reduce
+    rival = BEST_ALL_REDUCE if is_best else lead.over.name
     if median_seconds(lead.over) == inf:
         has_diverged = describe_outcome(lead.over) == DIVERGED
         outcome = "diverges" if has_diverged else "misses the target"
@@ -122,18 +157,23 @@ def _describe_result(winner: ConfigSummary, verdict: Verdict) -> str:
         return f"{timed}, ahead of {rival}"
     if lead.speedup < 1.01:
         return f"{result}, but less than 1 % ahead of {rival}"
-    return f"{result}, {subject}{format_number(lead.speedup)} times as fast as {rival}"
+    speedup = f"{format_number(lead.speedup)} times as fast"
+    if len(verdict.leaders) > 1 or verdict.has_confirmation:  # another may be as fast
+        return f"{winner.name} is {speedup}{per_epoch} as {rival}"
+    return f"{result}, {speedup} as {rival}"
 
 
 def _describe_evidence(lead: Lead, verdict: Verdict) -> str:
     """Return the interval of a significant lead, or else what its runs have shown."""
     runs = len(lead.speedups)
     if not runs:
-        return "; they share no seed, so this is not certain"
+        return "; they share no seed, so this is not decided"
     if lead.significant:
         bounds = " to ".join(map(format_number, lead.interval or ()))
         evidence = f"; with {runs} runs each, this is statistically significant"
-        if verdict.undecided:
+        if verdict.has_confirmation:
+            evidence = f"; on {runs} new seeds, this is statistically significant"
+        elif verdict.undecided:
             evidence += (
                 f", but the lead over {join_algorithms(verdict.undecided)} is not"
             )
@@ -142,4 +182,4 @@ def _describe_evidence(lead: Lead, verdict: Verdict) -> str:
     observed = f"all {runs} runs" if wins == runs else f"{wins} of {runs} runs"
     if wins == runs and max(lead.speedups) < inf:
         observed += f", by {format_range([*map(format_number, lead.speedups)])} times"
-    return f" (faster in {observed}); this is not certain"
+    return f" (faster in {observed}); this is not decided"

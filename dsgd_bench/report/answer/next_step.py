@@ -36,7 +36,7 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return _advise_on_rate(diverged)
     if spoils_ranking(missed) and headline.trial.target:
         return _advise_on_misses(missed)
-    if not (headline.verdict.behind or headline.verdict.tied):
+    if not (headline.verdict.behind or len(headline.verdict.leaders) > 1):
         return ""
     repeats = _advise_on_repeats(headline, columns)
     if headline.trial.target and untuned:
@@ -46,7 +46,8 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
 
 def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:
     rate = min(row.trial.factors.get("optimizer.lr") or inf for row in diverged)
-    advice = f"Training diverged in {pluralize(len(diverged), 'cell')}. Lower the rate"
+    cells = pluralize(len(diverged), "cell")
+    advice = f"Training diverged in {cells}. Lower the learning rate"
     if rate == inf:  # a workload's own optimizer has it
         return f"{advice}."
     return f"{advice}, as with --set=optimizer.lr={rate / RATE_DIVISOR:.2g}"
@@ -56,7 +57,7 @@ def _advise_on_misses(missed: Sequence[ConfigSummary]) -> str:
     """Return the remedies, with a loss that all runs reached by learning."""
     advice = (
         f"The budget ended before the target in {pluralize(len(missed), 'cell')}."
-        " Raise study.budget, or search the rates with --tune"
+        " Raise study.budget, or search the learning rates with --tune"
     )
     runs = [run for config in missed for run in config.group.rows]
     losses = [run.quality.loss or inf for run in runs]
@@ -78,7 +79,7 @@ def _advise_on_tuning(columns: Sequence[Column]) -> str:
     configs = [config for column in columns for config in column.verdict.configs]
     seconds = estimate_tuning_seconds(config.group.first for config in configs)
     return (
-        "--tune gives each algorithm its own rate (about"
+        "--tune gives each algorithm its own learning rate (about"
         f" {format_roughly(seconds)} of CPU time)."
     )
 

@@ -9,9 +9,14 @@ from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names, pluralize
-from dsgd_bench.report.answer.grid import Column
+from dsgd_bench.report.answer.grid import THROTTLED, Column
 from dsgd_bench.report.answer.lead import join_algorithms
-from dsgd_bench.report.answer.verdict_reason import find_cause
+from dsgd_bench.report.answer.verdict_reason import (
+    MIN_RATIO,
+    Cause,
+    find_cause,
+    find_time_loss,
+)
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_number,
@@ -32,9 +37,7 @@ def list_causes(column: Column) -> list[str]:
         verdict.behind, key=lambda x: (x is not rival, -median_seconds(x))
     ):
         if verdict.winner and (cause := find_cause(verdict.winner, loser)):
-            template = cause.template.replace(TIMES, "times")
-            if template.startswith("waited") and _cannot_balance(loser):
-                template += ", which still gets one sample per step"
+            template = _word_cause(cause, loser).template
             defeats.setdefault(template, []).append((loser, cause.amount))
     clauses = []
     for template, members in defeats.items():
@@ -46,21 +49,52 @@ def list_causes(column: Column) -> list[str]:
 
 
 def explain_stated(stated: Sequence[Column], columns: Sequence[Column]) -> str:
-    """Return one cause for each stated result; for a tie, the slowest row's."""
+    """Return the cause of each stated lead; without a lead, the slowest row's."""
 
     def spread(column: Column) -> tuple[int, float]:
         times = [x for x in map(median_seconds, column.verdict.behind) if x < inf]
         return column.size, max(times, default=0.0) / (column.verdict.seconds or inf)
 
-    explained = list(filter(list_causes, stated))
-    if not stated[0].verdict.lead:
+    explained = [x for x in stated if x.verdict.factors or list_causes(x)]
+    if not (stated[0].verdict.lead or stated[0].verdict.factors):
         explained = sorted(filter(list_causes, columns), key=spread)[-1:]
     sentences = []
     for column in explained:
         is_size_known = column.size == stated[0].size and column.condition
-        place = f"With {column.phrase}" if is_size_known else column.place
-        sentences.append(f"{place}, {list_causes(column)[0]}.")
+        phrase = column.settings if column.slowdown == THROTTLED else column.phrase
+        place = f"With {phrase}" if is_size_known else column.place
+        reason = _explain_lead(column, is_first=column is stated[0])
+        sentences.append(f"{place}, {reason or list_causes(column)[0]}.")
     return " ".join(sentences)
+
+
+def _explain_lead(column: Column, *, is_first: bool) -> str:
+    """Return the two factors of a lead, and where its rival lost throughput."""
+    verdict = column.verdict
+    winner, lead = verdict.winner, verdict.lead or verdict.close_lead
+    if not (winner and lead and verdict.factors):
+        return ""
+    throughput, samples = verdict.factors
+    text = (
+        f"{winner.name} has {throughput:.2f} times the throughput, for"
+        f" {samples:.2f} times the samples"
+    )
+    if throughput < MIN_RATIO:
+        return text
+    is_thin = verdict.close_lead or not (lead.significant or verdict.tuned)
+    if is_first and is_thin:
+        extra = f"{100 * (throughput - 1):.0f} % more samples"
+        text += f" (it wins unless it needs {extra})"
+    if cause := find_time_loss(winner, lead.over):
+        text += f"; {lead.over.name} {_word_cause(cause, lead.over)}"
+    return text
+
+
+def _word_cause(cause: Cause, loser: ConfigSummary) -> Cause:
+    template = cause.template.replace(TIMES, "times")
+    if template.startswith("waited") and _cannot_balance(loser):
+        template += ", which still gets one sample per step"
+    return Cause(template, cause.amount)
 
 
 def _cannot_balance(config: ConfigSummary) -> bool:
@@ -113,6 +147,7 @@ def describe_setup(columns: Sequence[Column]) -> str:
     runs = format_range([str(len(row.group.rows)) for row in rows])
     parts = ["One run each" if runs == "1" else f"Medians of {runs} runs"]
     if targets := sorted({row.trial.target for row in rows if row.trial.target}):
+        targets = [f"training {x}" if x.startswith("loss") else x for x in targets]
         parts[0] += f" to {join_names(targets, 'or')}"
         tuned = {bool(row.group.tuning) for row in rows}
         parts.append(
@@ -148,8 +183,8 @@ def _describe_ballast(models: Sequence[EmulatedModel]) -> str:
         network = f" at {format_si(rates.pop(), 'bit/s')}"
         network += " in software" if models[0].is_throttled else ""
     text = (
-        f"Large messages emulate {join_names(list(sizes), 'or')} parameters{network};"
-        " the samples needed are those of the small model."
+        f"Large messages pad a small model to {join_names(list(sizes), 'or')}"
+        f" parameters{network}."
     )
     if shares := [x.arithmetic_fraction for x in models if x.arithmetic_dominates]:
         text += (

@@ -5,14 +5,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 from math import inf
+from statistics import median
 
+from dsgd_bench.analysis.aggregation import censored_time_to_target
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.display_names import name_kind
-from dsgd_bench.analysis.ties import Tie
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.grid import MISSED, REACHED, Column, describe_outcome
 from dsgd_bench.report.tables.numbers import (
     MISSING,
     TIMES,
@@ -22,8 +24,7 @@ from dsgd_bench.report.tables.numbers import (
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
-FASTEST_MARK = "*"
-
+FASTEST_MARK, DOUBT_MARK, BOUND_MARK = "*", "?", ">"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
 
@@ -59,10 +60,16 @@ def explain_marks(table: ReportTable, grid: Sequence[Column]) -> str:
     cells = {cell for row in table.cells for cell in row[1:]}
     marks = []
     if any(cell.endswith(FASTEST_MARK) for cell in cells):
-        ties = [tie for tie in Tie if any(column.verdict.tie is tie for column in grid)]
-        marks.append(
-            f"{FASTEST_MARK} fastest" + (f", or {ties[0].value}" if ties else "")
-        )
+        meanings = ["fastest"]
+        if any(column.verdict.tied for column in grid):
+            meanings.append("tied")
+        if any(column.verdict.close for column in grid):
+            meanings.append("too close to decide")
+        marks.append(f"{FASTEST_MARK} {join_names(meanings, 'or')}")
+    if any(cell.endswith(DOUBT_MARK) for cell in cells):
+        marks.append(f"{DOUBT_MARK} fastest, but do not rely on this column")
+    if any(cell.startswith(BOUND_MARK) for cell in cells):
+        marks.append(f"{BOUND_MARK} budget ended")
     if any(cell.startswith("(") for cell in cells):
         marks.append("( ) not ranked")
     if MISSING in cells:
@@ -71,14 +78,27 @@ def explain_marks(table: ReportTable, grid: Sequence[Column]) -> str:
 
 
 def _format_cell(config: ConfigSummary, column: Column, unit_seconds: float) -> str:
-    if (outcome := describe_outcome(config)) != REACHED:
+    outcome = describe_outcome(config)
+    if outcome == MISSED and (bound := _find_lower_bound(config)) < inf:
+        return f"{BOUND_MARK} {_format_time(bound / unit_seconds)}"
+    if outcome != REACHED:
         return outcome
-    value = median_seconds(config) / unit_seconds
-    time = f"{value:.2f}" if 0.3 <= value < 1 else format_number(value)
-    if config.unfinished_phase:
+    time = _format_time(median_seconds(config) / unit_seconds)
+    if config.unfinished_phase or config.is_unstable:
         return f"({time})"
-    leads = any(config is leader for leader in column.verdict.leaders)
-    return time + FASTEST_MARK if leads else time
+    if not any(config is leader for leader in column.verdict.leaders):
+        return time
+    return time + (DOUBT_MARK if column.verdict.doubts else FASTEST_MARK)
+
+
+def _format_time(value: float) -> str:
+    return f"{value:.2f}" if 0.3 <= value < 1 else format_number(value)
+
+
+def _find_lower_bound(config: ConfigSummary) -> float:
+    """Return the median time, with a missed run counted up to its end."""
+    times = filter(None, map(censored_time_to_target, config.group.rows))
+    return median([time.seconds for time in times] or [inf])
 
 
 def render_text(table: ReportTable, width: int) -> list[str]:

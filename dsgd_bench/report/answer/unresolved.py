@@ -11,7 +11,8 @@ from dsgd_bench.spec.own_batch import list_replaced_keys
 
 FAILED = "trials of {} failed"
 ABSENT = "trials of {} are missing"
-DIVERGED = "{} diverged at an untuned rate"
+DIVERGED = "{} diverged at an untuned learning rate"
+UNSTABLE = "runs of {} diverged"
 
 
 class UnresolvedRival(NamedTuple):
@@ -25,9 +26,10 @@ class UnresolvedRival(NamedTuple):
 def find_unresolved(
     configs: Sequence[ConfigSummary], absent: Sequence[TrialInfo]
 ) -> list[UnresolvedRival]:
-    """Return them for one condition, given the study's trials without a result."""
+    """Return them for one sorted condition, given the trials without a result."""
     contenders = [config for config in configs if not config.is_control]
     stable = {x.trial.algorithm for x in contenders if not x.group.statuses["diverged"]}
+    best_all_reduce = next((x for x in contenders if x.trial.is_all_reduce), None)
     rivals = []
     for config in contenders:
         trial = config.trial
@@ -35,6 +37,8 @@ def find_unresolved(
             rivals.append(UnresolvedRival(config.name, FAILED, trial.is_all_reduce))
         elif trial.algorithm not in stable and not trial.tuning:
             rivals.append(UnresolvedRival(config.name, DIVERGED, trial.is_all_reduce))
+        elif config is best_all_reduce and config.is_unstable:
+            rivals.append(UnresolvedRival(config.name, UNSTABLE, is_all_reduce=True))
 
     names = {config.trial.label: config.name for config in configs}
     listed = {run.trial.id for config in configs for run in config.group.rows}

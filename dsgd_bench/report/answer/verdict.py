@@ -9,13 +9,15 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from math import inf
 
+from dsgd_bench.analysis.baseline_forms import list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.analysis.confirmation import find_confirmation, measure_on_new_seeds
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdown
-from dsgd_bench.analysis.leader import Lead, find_leader, paired_speedup
+from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup, split_speedup
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.analysis.ties import Tie, find_tie
+from dsgd_bench.analysis.ties import Closeness, find_closeness
 from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer.unresolved import UnresolvedRival, find_unresolved
@@ -75,16 +77,22 @@ class Verdict:
     certainty : Certainty
         Whether the lead over all other algorithms is statistically significant.
     tied : tuple of ConfigSummary
-        The `rows` that tie with the winner; see `analysis.ties`.
+        The `rows` that are measured to be as fast as the winner; see `analysis.ties`.
     doubts : tuple of str
         Reasons not to rely on the result, worded alike for all conditions.
-    tie : Tie or None
-        The widest reason for which a row is `tied`.
+    close : tuple of ConfigSummary
+        The other `rows` whose order with the winner is not decided.
+    closeness : Closeness or None
+        The reason for the first row that is `close`; all-reduce has priority.
     lead : Lead or None
         The margin that the answer states: over the best all-reduce if that lost, or
         else over a sole winner's runner-up. None if the true rival may lack a time.
     undecided : tuple of ConfigSummary
         The rows `behind` over which the lead is not significant.
+    close_lead : Lead or None
+        The lead over the best all-reduce, if that is `close`.
+    has_confirmation : bool
+        Whether the lead over all-reduce is that of new seeds; see `find_confirmation`.
     """
 
     condition: str
@@ -94,7 +102,10 @@ class Verdict:
     certainty: Certainty = Certainty.NO_WINNER
     tied: tuple[ConfigSummary, ...] = ()
     doubts: tuple[str, ...] = ()
-    tie: Tie | None = field(default=None, kw_only=True)
+    close: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
+    closeness: Closeness | None = field(default=None, kw_only=True)
+    close_lead: Lead | None = field(default=None, kw_only=True)
+    has_confirmation: bool = field(default=False, kw_only=True)
     lead: Lead | None = field(default=None, kw_only=True)
     undecided: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
 
@@ -105,8 +116,19 @@ class Verdict:
 
     @property
     def leaders(self) -> list[ConfigSummary]:
-        """The winner and the rows that tie with it."""
-        return [self.winner, *self.tied] if self.winner else []
+        """The winner and the rows that tie with it or are too close to decide."""
+        return [self.winner, *self.tied, *self.close] if self.winner else []
+
+    @property
+    def has_best_all_reduce(self) -> bool:
+        """Whether all-reduce ran in all forms that suit the condition."""
+        return not list_missing_forms(self.configs)
+
+    @property
+    def factors(self) -> tuple[float, float] | None:
+        """The winner's relative throughput and samples in `lead` or `close_lead`."""
+        lead = self.lead or self.close_lead
+        return split_speedup(self.winner, lead) if self.winner and lead else None
 
     @property
     def beats_all_reduce(self) -> bool:
@@ -120,13 +142,13 @@ class Verdict:
     def behind(self) -> list[ConfigSummary]:
         """The ranked configurations that the winner beat, best first."""
         ranked = _contenders(self.rows)[1:] if self.winner else []
-        tied = set(map(id, self.tied))
-        return [each for each in ranked if each.has_result and id(each) not in tied]
+        leaders = set(map(id, self.leaders))
+        return [row for row in ranked if row.has_result and id(row) not in leaders]
 
     @property
     def runner_up_lost(self) -> bool:
-        """Whether the winner has rivals, and none of them ties with it."""
-        return bool(self.behind) and not self.tied
+        """Whether the winner has rivals, and none of them is among the `leaders`."""
+        return bool(self.behind) and len(self.leaders) == 1
 
     @property
     def measure(self) -> str:
@@ -167,6 +189,7 @@ class Verdict:
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values."""
         first, lead = next(iter(self.configs), None), self.lead
+        throughput, samples = self.factors or (None, None)
         return {
             "case": first.case if first else "",
             "slowdown": first.trial.slowdown if first else "",
@@ -183,6 +206,9 @@ class Verdict:
             "speedup_interval": lead.interval if lead else None,
             "speedup_is_significant": bool(lead and lead.significant),
             "doubts": list(self.doubts),
+            "not_decided": [config.algorithm for config in self.close],
+            "throughput_ratio": throughput,
+            "sample_ratio": samples,
         }
 
     def list_figures(self, prefix: str = "") -> list[FigureOfMerit]:  # noqa: ARG002 (for subclasses)
@@ -209,16 +235,41 @@ def decide(
     for (case, slowdown), members in conditions.items():
         label = NO_SLOWDOWN if slowdown == "none" else slowdown
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
-        ranking = tuple(sorted(members, key=_rank_key))
+        ranking, confirmed = _rank(members)
         unresolved = find_unresolved(ranking, absent)
         doubts = _find_doubts(ranking, invalid, unresolved)
         verdict = _decide_condition(
-            condition, ranking, unresolved, is_doubted=bool(doubts)
+            condition, ranking, unresolved, confirmed, is_doubted=bool(doubts)
         )
         caveats = [f"{DO_NOT_RELY}: {details}." for details in doubts.values()]
         sentence = " ".join([verdict.sentence, *caveats])
         verdicts.append(replace(verdict, sentence=sentence, doubts=tuple(doubts)))
     return verdicts
+
+
+def _rank(
+    configs: Sequence[ConfigSummary],
+) -> tuple[tuple[ConfigSummary, ...], Lead | None]:
+    """Return a condition's rows, best first, and any lead that new seeds have tested.
+
+    Rows with fewer runs do not overtake a confirmed pair, which beat them on the seeds
+    that all have.
+    """
+    ranking = sorted(configs, key=_rank_key)
+    pair = find_confirmation(configs)
+    if pair is None:
+        return tuple(ranking), None
+    lead = measure_on_new_seeds(pair)
+    has_held = lead.ratio is not None and lead.ratio.value < 1.0
+    if not (has_held and median_seconds(pair.leader) < inf):
+        first = min(pair.baseline, pair.leader, key=_rank_key)
+        if median_seconds(first) < inf:
+            ranking.sort(key=lambda config: config is not first)
+        return tuple(ranking), None
+    ranking = [config for config in ranking if config is not pair.leader]
+    place = next(i for i, config in enumerate(ranking) if config.trial.is_all_reduce)
+    rest = [config for config in ranking[place:] if config is not pair.baseline]
+    return (pair.leader, *ranking[:place], pair.baseline, *rest), lead
 
 
 def list_beaten_trials(verdicts: Sequence[Verdict]) -> set[str]:
@@ -321,13 +372,13 @@ def _decide_condition(
     condition: str,
     configs: tuple[ConfigSummary, ...],
     unresolved: Sequence[UnresolvedRival],
+    confirmed: Lead | None,
     *,
     is_doubted: bool,
 ) -> Verdict:
     """Return the verdict of one condition, given its sorted configurations."""
     forms = [config for config in _contenders(configs) if config.has_result]
-    leader = find_leader(forms)
-    if (no_winner := no_winner_reason(configs)) or leader is None:
+    if no_winner := no_winner_reason(configs):
         return Verdict(condition, configs, no_winner)
     winner, *rivals = _keep_best_forms(forms)
     if not rivals:
@@ -339,36 +390,59 @@ def _decide_condition(
         )
         return Verdict(condition, configs, sentence, winner, Certainty.UNOPPOSED)
 
-    ties: dict[str, Tie] = {}
+    tied: list[ConfigSummary] = []
+    close: list[tuple[Lead, Closeness]] = []
     leads: list[Lead] = []
     for rival in rivals:
-        over_forms = [lead for lead in leader.leads if lead.over.name == rival.name]
-        if tie := find_tie(winner, over_forms[0], configs):
-            ties[rival.name] = tie
+        lead = _test_row(winner, rival, forms, confirmed)
+        closeness = find_closeness(winner, lead)
+        if confirmed and rival.trial.is_all_reduce and rival is not confirmed.over:
+            closeness = None  # it lost to the all-reduce that was repeated
+        if closeness is Closeness.EQUAL:
+            tied.append(rival)
+        elif closeness:
+            close.append((lead, closeness))
         else:
-            is_significant = all(x.significant for x in over_forms) and not is_doubted
-            leads.append(replace(over_forms[0], significant=is_significant))
-    tied = tuple(rival for rival in rivals if rival.name in ties)
+            leads.append(replace(lead, significant=lead.significant and not is_doubted))
     undecided = tuple(lead.over for lead in leads if not lead.significant)
 
+    certainty = Certainty.INCONCLUSIVE if undecided or close else Certainty.SIGNIFICANT
     if tied:
         certainty = Certainty.TIE
     elif all(len(config.group.rows) == 1 for config in forms):
         certainty = Certainty.SINGLE_RUN
-    else:
-        certainty = Certainty.INCONCLUSIVE if undecided else Certainty.SIGNIFICANT
     verdict = Verdict(
         condition,
         configs,
         "",
         winner,
         certainty,
-        tied,
-        tie=next((tie for tie in Tie if tie in ties.values()), None),
-        lead=_choose_lead([winner, *tied], leads, unresolved),
+        tuple(tied),
+        close=tuple(lead.over for lead, _ in close),
         undecided=undecided,
+        has_confirmation=confirmed is not None,
     )
+    if close:
+        lead, closeness = max(close, key=lambda item: item[0].over.trial.is_all_reduce)
+        baselines = [row for row in verdict.leaders if row.trial.is_all_reduce]
+        close_lead = lead if baselines and baselines[0] is lead.over else None
+        verdict = replace(verdict, closeness=closeness, close_lead=close_lead)
+    verdict = replace(verdict, lead=_choose_lead(verdict.leaders, leads, unresolved))
     return replace(verdict, sentence=_write_sentence(winner, verdict))
+
+
+def _test_row(
+    winner: ConfigSummary,
+    rival: ConfigSummary,
+    forms: Sequence[ConfigSummary],
+    confirmed: Lead | None,
+) -> Lead:
+    """Return the lead over a row, which is significant only if it is over all forms."""
+    if confirmed and confirmed.over is rival:
+        return confirmed
+    namesakes = [form for form in forms if form.name == rival.name]
+    leads = [measure_lead(winner, form, len(forms)) for form in namesakes]
+    return replace(leads[0], significant=all(lead.significant for lead in leads))
 
 
 def _choose_lead(
@@ -387,15 +461,16 @@ def _choose_lead(
 def _write_sentence(winner: ConfigSummary, verdict: Verdict) -> str:
     """Return a verdict with rivals in words, with the labels that programs see."""
     sentence, reason = _describe_lead(winner, verdict.tied), ""
-    if verdict.tie:
-        sentence += f", {verdict.tie.value}"
     if verdict.lead:
         rival, runner_up = verdict.lead.over, verdict.behind[0]
-        is_sole_margin = verdict.tied or rival is runner_up
+        is_sole_margin = len(verdict.leaders) > 1 or rival is runner_up
         shown = [rival] if is_sole_margin else [runner_up, rival]
-        sentence += f", {_describe_margins(winner, shown)}"
+        sentence += f", {_describe_margins(winner, shown, verdict.lead)}"
         reason = explain_difference(winner, rival)
     sentence += f" ({_describe_evidence(verdict)}){f'; {reason}' if reason else ''}"
+    if verdict.closeness:
+        names = _list_names([config.algorithm for config in verdict.close])
+        sentence += f"; not decided against {names}, {verdict.closeness.value}"
     return f"{sentence}{_describe_unexercised(verdict.configs)}."
 
 
@@ -416,10 +491,15 @@ def no_winner_reason(
 ) -> str:
     """Return the reason why a condition has no winner, or ``""`` if it has one."""
     contenders = _contenders(configs)
-    if not contenders and not all(config.is_control for config in configs):
-        return f"Every algorithm was still in {INITIAL_PHASE}{NO_WINNER}."
+    unstable = [
+        config for config in configs if config.is_unstable and not config.is_control
+    ]
+    if unstable and all(median_seconds(config) == inf for config in contenders):
+        return f"Every algorithm that reaches the target also diverges{NO_WINNER}."
     if not contenders:
-        return f"Only the control ran{NO_WINNER}."
+        has_only_control = all(config.is_control for config in configs)
+        reason = f"Every algorithm was still in {INITIAL_PHASE}"
+        return f"{'Only the control ran' if has_only_control else reason}{NO_WINNER}."
     if not any(config.has_result for config in contenders):
         statuses = {run.status for config in contenders for run in config.group.rows}
         kind = "failed" if "crashed" in statuses else "unreadable"
@@ -487,10 +567,12 @@ def _describe_time(config: ConfigSummary) -> str:
     return f"{format_number(median_seconds(config))} s{suffix}"
 
 
-def _describe_margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) -> str:
+def _describe_margins(
+    winner: ConfigSummary, others: Sequence[ConfigSummary], lead: Lead
+) -> str:
     """Return the winner's speedup over each of `others`, or their misses."""
     speedups = [
-        f"{_describe_speedup(winner, config)} than {config.algorithm}"
+        f"{_describe_speedup(winner, config, lead)} than {config.algorithm}"
         for config in others
         if median_seconds(config) < inf
     ]
@@ -503,9 +585,10 @@ def _describe_margins(winner: ConfigSummary, others: Sequence[ConfigSummary]) ->
     return ", ".join(filter(None, clauses))
 
 
-def _describe_speedup(winner: ConfigSummary, other: ConfigSummary) -> str:
+def _describe_speedup(winner: ConfigSummary, other: ConfigSummary, lead: Lead) -> str:
     """Return "1.50 x faster"."""
-    ratio = paired_speedup(winner, other)
+    stated = lead.speedup if other is lead.over else None
+    ratio = stated or paired_speedup(winner, other)
     if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
         return "no faster in paired runs"
     if format_number(ratio) == "1.00":

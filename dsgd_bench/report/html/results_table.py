@@ -22,7 +22,7 @@ class RankedRow:
     condition : str
         Label of its case and slowdown; may be empty.
     badge : str
-        "fastest", "tied", "control", or empty.
+        "fastest", "tied", "close", "control", or empty.
     starts_block : bool
         Whether it is the first row of its condition.
     """
@@ -118,6 +118,8 @@ def _badge(config: ConfigSummary, verdict: Verdict) -> str:
     if config.is_control:
         return "control"
     leads = any(config is leader for leader in (verdict.winner, *verdict.tied))
+    if any(config is row for row in verdict.close):
+        return "close"
     if not leads or verdict.certainty is Certainty.UNOPPOSED:
         return ""
     return "tied" if verdict.tied else "fastest"

@@ -17,7 +17,9 @@ from dsgd_bench.analysis import corrections, obsolete_runs
 from dsgd_bench.analysis import legacy_runs as definitions
 from dsgd_bench.analysis.aggregation import group_runs, missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
+from dsgd_bench.analysis.baseline_forms import WITHOUT_STRAGGLER, list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.display_names import name_kind, name_slowdown
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.recorded_series import (
     RecordedSeries,
@@ -305,7 +307,7 @@ def check_balanced_baseline(context: WarningContext) -> Iterator[str]:
         for result in context.verdicts
         if result.winner
         and not result.doubts
-        and not any(config.trial.is_all_reduce for config in result.tied)
+        and not any(config.trial.is_all_reduce for config in result.leaders[1:])
         and len(result.configs) > 1
         and _lacks_balancing(result.configs)
     ]
@@ -315,6 +317,16 @@ def check_balanced_baseline(context: WarningContext) -> Iterator[str]:
             f"The winner with a straggler ({'; '.join(dict.fromkeys(winners))}) was not"
             " compared with an all-reduce that gives slow workers less work, so its"
             f' lead may be overstated. Add "{baseline}" to algorithm.kind.'
+        )
+    elif any(
+        result.beats_all_reduce
+        and list_missing_forms(result.configs) == [WITHOUT_STRAGGLER]
+        for result in context.verdicts
+    ):
+        yield (
+            f"All-reduce did not run {WITHOUT_STRAGGLER}, so a lead with a straggler"
+            " may be overstated. Give balanced all-reduce drop_stragglers = [false,"
+            " true]."
         )
 
 
@@ -347,13 +359,10 @@ def check_target_never_reached(context: WarningContext) -> Iterator[str]:
         if target and not (group.reached or config.is_control or _left_target(config)):
             missed_by.setdefault(target, []).append(config)
     for target, configs in missed_by.items():
-        subject = f"{len(configs)} configurations"
-        if len(configs) == 1:
-            subject = "one configuration"
         yield (
-            f"No run of {subject} reached the target ({target}), so there is no time to"
-            f" compare: {describe_configs(configs, context.configs)}. Raise"
-            " study.budget, or set an easier target."
+            f"The target ({target}) was missed in every run of"
+            f" {describe_configs(configs, context.configs)}. Raise study.budget, or"
+            " set an easier target."
         )
 
 
@@ -559,10 +568,10 @@ def check_oversubscribed(context: WarningContext) -> Iterator[str]:
         quota_note = " The CPU quota of a control group (cgroup) sets this limit."
     if all(run.trial.factors.get("compute.mode") == "emulated" for run in runs):
         yield (
-            f"{ranks} ranks {sharing}: emulated compute sleeps and is unaffected, but"
-            f" transfer and update may wait for a core{where}. Trust the times per"
-            " epoch only if those two categories are small; otherwise use one core per"
-            f" rank.{quota_note}"
+            f"{ranks} ranks {sharing}: transfers and updates may wait for a core."
+            f" For the ranks{where}, emulated compute sleeps and is unaffected."
+            " Trust the times per epoch only if the categories transfer and update are"
+            f" small; otherwise use one core per rank.{quota_note}"
         )
     else:
         yield (
@@ -733,11 +742,12 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
     }
     if gaps and max(gaps) > MAX_RELATIVE_RESOLUTION:
         run = gaps[max(gaps)]
-        points, remedy = "snapshots", "Raise measure.snapshots, or lower study.budget"
+        points, remedy = "snapshots", "Raise measure.snapshots"
         if run.trial.factors.get("measure.evaluate_every"):
             points, remedy = "evaluations", "Lower measure.evaluate_every"
         yield (
-            f"The time to target of {run.trial.label}, {run.trial.slowdown}"
+            f"The time to target of {name_kind(run.trial.algorithm)} with"
+            f" {name_slowdown(run.trial)}"
             f" ({format_number(run.target.seconds)} s) has a resolution of only"
             f" {format_number(run.target.resolution)} s, because {points} were far"
             " apart at the crossing. Smaller differences are not significant."

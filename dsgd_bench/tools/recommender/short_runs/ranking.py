@@ -123,15 +123,14 @@ def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
 
 
 def leaders(summaries: Sequence[ConfigSummary]) -> list[str]:
-    """Return the report's winner, followed by the algorithms that tie with it.
+    """Return the report's winner, followed by the algorithms that may be as fast.
 
     The list is empty if no algorithm reached the target in most repeats.
     """
     return [
         summary.algorithm
         for decided in verdict.decide(candidates(summaries))[:1]
-        if decided.winner
-        for summary in (decided.winner, *decided.tied)
+        for summary in decided.leaders
     ]
 
 

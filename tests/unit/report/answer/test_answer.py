@@ -3,19 +3,18 @@
 from dataclasses import replace
 
 import pytest
-from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.config import read_study
 from dsgd_bench.report import Report
+from dsgd_bench.report.answer import brief
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.answer_text import format_answer
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict import Certainty, decide
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
-from tests.support.runs import tuned_runs
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs
 
@@ -56,7 +55,7 @@ def sweep():
 def test_the_first_sentence_compares_with_the_best_all_reduce(sweep):
     assert sweep.lead == (
         "On 8 nodes with one rank 10 times slower, DASGD is fastest, 2.00 times as"
-        " fast as the best all-reduce; with one run each, this is not certain. With no"
+        " fast as bucketed all-reduce; with one run each, this is not decided. With no"
         " slowdown, nothing clearly beats the best all-reduce."
     )
 
@@ -72,7 +71,7 @@ def test_one_table_has_all_sizes_and_conditions(sweep):
     assert table.cells == (
         ("all-reduce", "10.5*", "3.50*", "35.0"),
         ("bucketed all-reduce", "\N{EN DASH}", "\N{EN DASH}", "10.0"),
-        ("DASGD", "12.0*", "4.20*", "5.00*"),
+        ("DASGD", "12.0", "4.20", "5.00*"),
     )
 
 
@@ -86,7 +85,7 @@ def test_the_short_notes_give_one_cause_and_the_next_step(sweep):
 
 
 @pytest.mark.parametrize(
-    ("runs", "words"), [(3, "not certain"), (12, "statistically significant")]
+    ("runs", "words"), [(3, "not decided"), (12, "statistically significant")]
 )
 def test_certainty_needs_repeats(runs, words):
     times = [1.0 + run / 100 for run in range(runs)]
@@ -103,8 +102,8 @@ def test_rows_without_a_time_stay_and_say_why():
     }
     overview = answer(*(make_runs(*item) for item in outcomes.items()))
     assert dict(overview.answer_tables[0].cells) == {
-        "all-reduce": "missed",
-        "AD-PSGD": "1.00*",
+        "all-reduce": "> 50.0",
+        "AD-PSGD": "1.00?",
         "SGP": "diverged",
         "DASGD": "failed",
     }
@@ -229,7 +228,7 @@ def test_the_headline_prefers_a_result_without_doubts():
     slowed = make_runs("sgp", 1.0, factor=4.0), make_runs("allreduce", 2.0, factor=4.0)
     lead = answer(*calm, *slowed).lead
     assert "4 times slower, SGP is fastest, 2.00 times" in lead
-    assert "Do not rely on 1 other column" in lead
+    assert ("SGP", "1.00?", "1.00*") in answer(*calm, *slowed).answer_tables[0].cells
 
 
 def test_a_diverged_baseline_gets_a_rate_before_a_target():
@@ -309,11 +308,46 @@ def test_a_loser_under_large_messages_does_not_change_the_exit_status(is_large):
     assert Report((study,), "").status().missed != is_large
 
 
-@pytest.mark.parametrize(("spread", "is_tied"), [(0.02, False), (0.15, True)])
-def test_a_single_run_ties_within_the_spread_between_seeds(spread, is_tied):
+def test_the_two_factors_give_the_speedup():
+    overview = answer(make_runs("sgp", 1.15, epochs=1.15), make_runs("allreduce", 1.6))
+    assert "1.39 times as fast" in overview.lead
+    why = note(overview, "Why")
+    assert "1.60 times the throughput, for 1.15 times the samples" in why
+    assert "unless it needs 60 % more samples" in why
+
+
+@pytest.mark.parametrize("seconds", [1.0, 2.1, 3.0])
+def test_the_answer_says_if_more_nodes_are_slower(seconds):
+    runs = on_nodes(2, make_runs("sgp", 2.0)), on_nodes(4, make_runs("sgp", seconds))
+    assert ("More nodes are slower" in answer(*runs).lead) == (seconds == 3.0)
+
+
+@pytest.mark.parametrize("slowdown", ["constant", "heavy-tailed"])
+def test_all_reduce_is_the_best_only_if_its_forms_ran(slowdown):
+    runs = make_sweep_runs(lambda x: 1.0 if x.algorithm.kind == "adpsgd" else 2.0)
+    runs = [run for run in runs if run.trial.factors["slowdown.kind"] == slowdown]
+    assert "the best all-reduce" in answer(runs).lead
+    runs = [run for run in runs if not run.trial.settings.get("drop_stragglers")]
+    plain = [run for run in runs if run.trial.accumulation == 1]
+    assert "the best all-reduce" not in answer(plain).lead
+
+
+def test_the_default_answer_has_at_most_30_lines():
+    def seconds_of(trial):
+        is_large, kind = trial.compute.parameters, trial.algorithm.kind
+        if kind == "independent" or (is_large and kind == "dasgd"):
+            return None
+        gains = is_large or trial.slowdown.kind == "heavy-tailed"
+        is_faster = gains and kind.startswith("adpsgd")
+        return (8.0 if is_faster else 12.0 if is_large else 13.0) / trial.ranks
+
     runs = []
-    for kind, seconds in ("sgp", 1.0), ("allreduce", 1.2):
-        run = tuned_runs.runs(kind, seconds, lr=0.4)[0]
-        search = structs.replace(run.trial.tuning, spread=spread)
-        runs.append(replace(run, trial=replace(run.trial, tuning=search)))
-    assert ("spread between seeds" in note(answer(runs), "Key")) == is_tied
+    for run in make_sweep_runs(seconds_of):
+        spans = {"compute": 0.6, "waiting": 0.4 if run.trial.is_all_reduce else 0.0}
+        times = replace(run.times, seconds={**run.times.seconds, **spans})
+        origin = replace(run.origin, oversubscribed=True, cores=2)
+        runs.append(replace(run, times=times, origin=origin))
+    study = replace(make_study(runs), answers=())  # these times ignore the stragglers
+    text = "\n".join(brief.render([study], 80))
+    assert "8 ranks on 2 cores" in text
+    assert len(text.strip().splitlines()) <= 30, text

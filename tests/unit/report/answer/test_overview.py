@@ -118,7 +118,7 @@ def test_short_report_fits_its_width(sweep, columns, name):
     [
         ((1.0, 1.0), "tie as the fastest, all-reduce at"),
         ((1.0, None), "misses the target"),
-        ((1.0, "diverged"), "all-reduce diverged at an untuned rate"),
+        ((1.0, "diverged"), "all-reduce diverged at an untuned learning rate"),
         ((1.0, "crashed"), "no other result to compare"),
         ((None, None), "no algorithm reaches the target"),
     ],

@@ -40,28 +40,6 @@ def test_clear_lead_over_all_is_significant():
     assert "(statistically significant, 14 runs each)" in result.sentence
 
 
-@pytest.mark.parametrize(
-    ("winner", "loser", "epochs", "scaling", "is_tied"),
-    [
-        ("adpsgd", "allreduce", 1.4, "auto", True),
-        ("adpsgd", "allreduce", 1.0, "auto", False),
-        ("adpsgd", "allreduce", 1.4, "linear", False),
-        ("adpsgd", "dasgd", 1.4, "auto", False),
-        ("dasgd", "allreduce", 1.0, "auto", True),
-        ("odsgd-colocated", "sgp", 1.0, "auto", True),
-        ("dasgd", "allreduce", 1.0, "linear", False),
-    ],
-)
-def test_a_pilots_rate_gives_no_lead_that_tuning_could_reverse(
-    winner, loser, epochs, scaling, is_tied
-):
-    runs = []
-    for run in make_runs(loser, 1.8, epochs=epochs) + make_runs(winner, 1.0):
-        factors = {**run.trial.factors, "optimizer.scaling": scaling}
-        runs.append(replace(run, trial=replace(run.trial, factors=factors)))
-    assert bool(single_verdict(runs).tied) == is_tied
-
-
 def test_few_runs_are_inconclusive():
     result = single_verdict(
         make_runs("allreduce", 2.0, 2.1, 2.2), make_runs("adpsgd", 1.0, 1.1, 1.2)
@@ -91,13 +69,14 @@ def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
 
 @pytest.mark.parametrize("count", [1, 14])
 @pytest.mark.parametrize(("time", "gap"), [(1.02, 0.1), (1.0, 0.0)])
-def test_difference_below_the_resolution_is_a_tie(count, time, gap):
+def test_difference_below_the_resolution_is_no_lead(count, time, gap):
     result = single_verdict(
         make_runs("allreduce", *spread(time, count), resolution=gap),
         make_runs("adpsgd", *spread(1.0, count), resolution=gap),
     )
-    assert result.certainty is Certainty.TIE
-    assert " tie " in result.sentence
+    is_measured = count > 1 or time == 1.0
+    assert (result.certainty is Certainty.TIE) == is_measured
+    assert (" tie " if is_measured else "not decided") in result.sentence
     assert "faster" not in result.sentence
 
 
@@ -125,7 +104,7 @@ def test_no_winner(reference, other, words):
     ("reference", "other", "words"),
     [
         ([MISS], [1.0], "while allreduce misses it within the budget"),
-        (["diverged"], [1.0], "all-reduce diverged at an untuned rate"),
+        (["diverged"], [1.0], "all-reduce diverged at an untuned learning rate"),
         ([0.1, MISS, MISS], [1.0] * 3, "while allreduce misses it in 2 of 3 runs"),
         ([5.0] * 3, [1.0, 2.0, MISS], "in 2.00 s (1 of its 3 runs missed)"),
         (["crashed"], [1.0], "trials of all-reduce failed"),
@@ -253,19 +232,17 @@ def test_caveats_mention_simulation_and_missing_tuning():
     ("seconds", "tuned", "certainty"),
     [
         (0.95, True, Certainty.TIE),
-        (0.7, False, Certainty.TIE),
-        (0.6, False, Certainty.SIGNIFICANT),
+        (0.95, False, Certainty.TIE),
+        (0.7, False, Certainty.SIGNIFICANT),
         (0.85, True, Certainty.SIGNIFICANT),
     ],
 )
-def test_a_lead_that_a_search_could_reverse_is_a_tie(seconds, tuned, certainty):
+def test_only_measured_equality_is_a_tie(seconds, tuned, certainty):
     (result,) = tuned_runs.study_of(
         tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned),
         tuned_runs.runs("adpsgd", seconds, lr=0.4, tuned=tuned),
     ).verdicts
     assert (result.certainty, result.record()["tuned"]) == (certainty, tuned)
-    reason = "precision of the search" if tuned else "tuning could reverse"
-    assert (reason in result.text) == (certainty is Certainty.TIE)
 
 
 @pytest.mark.parametrize(
