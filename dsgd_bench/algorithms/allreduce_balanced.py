@@ -82,8 +82,10 @@ def allreduce_balanced(
         shares. They still take part in the all-reduce.
     """
     g = worker.fabric.zeros_like(x)
+    pooled = worker.pooled_batches
+    limit = pooled * max_batch if max_batch else None
     measured = MeasuredShares(
-        worker.fabric, worker.batch, max_batch, worker.state, worker.least_batch
+        worker.fabric, pooled * worker.batch, limit, worker.state, worker.least_batch
     )
     averaging = create_buckets(worker, g, buckets) if buckets else None
     while True:

@@ -161,6 +161,10 @@ class BalancingWorker(Worker, Protocol):
         """Mean number of samples per worker and step."""
 
     @property
+    def pooled_batches(self) -> int:
+        """Number of consecutive global batches that the shares divide at once."""
+
+    @property
     def least_batch(self) -> int:
         """Fewest samples that the model needs, such as two for batch normalization."""
 

@@ -265,8 +265,7 @@ def assemble(shards: dict[int, Shard]) -> Arrays:
     )
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - metadata["servers"] :] = 1.0
-    trial = metadata["trial"]
-    batch = trial["problem"]["batch"] * trial["compute"].get("accumulation", 1)
+    batch = Trial.from_json(json.dumps(metadata["trial"])).mean_step_batch
     _add_evaluations(arrays, shards, ranks, batch)
     _add_pairs(arrays, shards)
     _add_markers(arrays, shards)
@@ -390,7 +389,7 @@ def _add_placement(arrays: Arrays, places: Sequence[RankPlacement]) -> None:
 
 
 def _add_evaluations(
-    arrays: Arrays, shards: dict[int, Shard], ranks: int, batch: int
+    arrays: Arrays, shards: dict[int, Shard], ranks: int, batch: float
 ) -> None:
     complete = {rank: shard for rank, shard in shards.items() if shard.complete}
     all_complete = len(complete) == ranks

@@ -158,7 +158,7 @@ def _time_of_crossing(
     if not options:
         return TimeToTarget(all_reduce=all_reduce, interpolated=interpolate)
     seconds, rule, crossing = min(options, key=lambda option: option[0])
-    samples = crossing.gradients * trial.step_batch
+    samples = crossing.gradients * trial.mean_step_batch
     return TimeToTarget(
         seconds,
         crossing.resolution,

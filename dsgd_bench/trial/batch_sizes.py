@@ -39,7 +39,7 @@ def expected_batch_sizes(trial: Trial, rank: int, problem: Problem) -> list[int]
     total = batch * trial.mpi_ranks
     if trial.algorithm.settings.get("drop_stragglers"):
         share = total // (trial.mpi_ranks - len(set(facts.named)))
-        return [share + 1, share]
+        return [batch] if trial.compute.keep_batch else [share + 1, share]
     least = min(extras_of(problem).least_batch(), batch)
     most = total - least * (trial.mpi_ranks - 1)
     limit = min(trial.algorithm.settings.get("max_batch") or most, most)

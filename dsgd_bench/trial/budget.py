@@ -44,7 +44,7 @@ class Budget:
         have been converted with `BudgetSpec.in_samples`.
     counters : TerminationCounters
         Shared control words: the announced last step and the gradient counter.
-    batch : int
+    batch : float
         Samples per gradient.
     epoch : int
         Samples per epoch.
@@ -86,7 +86,7 @@ class Budget:
         settings: BudgetSpec,
         counters: TerminationCounters,
         *,
-        batch: int,
+        batch: float,
         epoch: int,
         workers: int,
         synchronous: bool,
@@ -294,7 +294,9 @@ class ServerBudget:
         return True
 
 
-def gradient_limit(settings: BudgetSpec, workers: int, batch: int, epoch: int) -> float:
+def gradient_limit(
+    settings: BudgetSpec, workers: int, batch: float, epoch: int
+) -> float:
     """Return the gradients of all workers that a budget in samples allows."""
     limits = [settings.steps * workers] if settings.steps else []
     if settings.samples:
@@ -310,7 +312,7 @@ def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
     `epoch` is the number of samples per epoch.
     """
     budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
-    samples = workers * trial.step_batch
+    samples = workers * trial.mean_step_batch
     limits = [float(budget.steps)] if budget.steps else []
     limits += [budget.samples / samples] if budget.samples else []
     return limits + ([budget.epochs * epoch / samples] if budget.epochs else [])
@@ -319,7 +321,7 @@ def step_limits(trial: Trial, workers: int, epoch: int) -> list[float]:
 def budget_epochs(trial: Trial, workers: int, epoch: int) -> float:
     """Return the epochs after which the budget ends, unless its time ends earlier."""
     steps = min(step_limits(trial, workers, epoch), default=math.inf)
-    return steps * workers * trial.step_batch / epoch
+    return steps * workers * trial.mean_step_batch / epoch
 
 
 def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:
@@ -330,4 +332,4 @@ def total_samples(trial: Trial, workers: int, epoch: int) -> float | None:
     if trial.budget.seconds:
         return None
     steps = min(step_limits(trial, workers, epoch), default=0.0)
-    return steps * workers * trial.step_batch
+    return steps * workers * trial.mean_step_batch

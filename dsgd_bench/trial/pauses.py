@@ -119,14 +119,14 @@ class PausedTraining(SegmentPlan):
     def _is_exhausted(self, gradients: int, elapsed: float) -> bool:
         """Return whether the trial's own budget is used up."""
         budget, epoch = self._budget, self.runtime.problem.samples
-        limit = gradient_limit(budget, self.workers, self._trial.step_batch, epoch)
+        limit = gradient_limit(budget, self.workers, self._trial.mean_step_batch, epoch)
         return gradients >= limit or elapsed >= (budget.seconds or math.inf)
 
     def _next_pause(self) -> BudgetSpec:
         """Return the budget up to the next evaluation or checkpoint."""
         trial, budget = self._trial, self._budget
         if self._due is not None:
-            samples = self._due * trial.step_batch
+            samples = self._due * trial.mean_step_batch
             samples = min(samples, budget.samples or samples)
             budget = structs.replace(budget, samples=samples)
         if (interval := trial.measure.checkpoint_interval) and trial.network is None:
@@ -144,13 +144,13 @@ class PausedTraining(SegmentPlan):
                 return
         model, is_final = self._current_model(), saved is not None and saved.trained
         gradients = self.count_gradients(model.steps)
-        epoch = gradients * self._trial.step_batch / self.runtime.problem.samples
+        epoch = gradients * self._trial.mean_step_batch / self.runtime.problem.samples
         epochs.evaluate(model, epoch, is_final=is_final)
         self._due = self._next_evaluation(gradients)
 
     def _next_evaluation(self, evaluated: int) -> int:
         """Return the gradients at the next evaluation, given those at the last one."""
-        every, batch = self._trial.measure.evaluate_every, self._trial.step_batch
+        every, batch = self._trial.measure.evaluate_every, self._trial.mean_step_batch
         samples = self.runtime.problem.samples
         passed = math.floor(round(evaluated * batch / samples / every, ROUNDING_DIGITS))
         epochs = round((passed + 1) * every, ROUNDING_DIGITS)

@@ -156,7 +156,7 @@ def _legacy_target_metrics(trace: "Trace") -> TargetMetrics:
 def _steps(trace: "Trace", samples: float) -> float:
     """Return the steps per worker in which all workers together process `samples`."""
     workers = max(1, int(_worker_mask(trace).sum()))
-    return samples / (workers * trace.trial.step_batch)
+    return samples / (workers * trace.trial.mean_step_batch)
 
 
 def timing_metrics(trace: "Trace") -> TimingMetrics:

@@ -159,7 +159,7 @@ def _check_spans(context: _CheckContext) -> Iterator[CheckResult]:
 
 
 def _check_gradient_counts(context: _CheckContext) -> Iterator[CheckResult]:
-    samples, batch = context.trace["samples_done"], context.trial.step_batch
+    samples, batch = context.trace["samples_done"], context.trial.mean_step_batch
     rows = np.isfinite(context.trace["duration"]).sum(axis=1)
     missing = np.abs(rows - context.trace["steps_done"]).max()
     yield check_at_most(
@@ -225,7 +225,7 @@ def _check_budget(context: _CheckContext) -> Iterator[CheckResult]:
     problem = context.trial.problem
     budget = context.trial.budget.in_samples(problem, context.trial.mpi_ranks)
     gradients, n = float(context.steps.sum()), context.workers
-    batch = context.trial.step_batch
+    batch = context.trial.mean_step_batch
     limits = [budget.steps * n] if budget.steps else []
     limits += [ceil(budget.samples / batch)] if budget.samples else []
     if budget.epochs:

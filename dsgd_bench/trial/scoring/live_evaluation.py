@@ -246,7 +246,7 @@ class LiveEvaluation:
             point.time / (trial.budget.seconds or math.inf),
         )
         if self._interval <= 0 < progress:
-            training_samples = steps / progress * trial.step_batch
+            training_samples = steps / progress * trial.mean_step_batch
             self._limits = choose_limits(trial.measure, self._problem, training_samples)
         intervals = self._limits.intervals(trial.measure)
         interval = min(math.floor(progress * intervals + 1e-9), intervals - 1)

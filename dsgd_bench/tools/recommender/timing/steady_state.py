@@ -166,9 +166,13 @@ def _as_all_reduce(
         shares = np.ones(trial.ranks)
         stragglers = list(slowdowns.slow_ranks(trial.slowdown, trial.ranks))
         shares[stragglers] = 1e-6  # the time shares divide by each gradient time
-        shares *= total / shares.sum()
+        shares *= batch if trial.compute.keep_batch else total / shares.sum()
     else:
-        shares = np.array(divide_batch(total, 1 / samples.means, limit))
+        pooled = trial.compute.accumulation if trial.compute.balance_steps else 1
+        limit = pooled * limit if limit else None
+        shares = (
+            np.array(divide_batch(pooled * total, 1 / samples.means, limit)) / pooled
+        )
     if buckets := settings.pop("buckets", 0):
         algorithm = AlgorithmSpec(OVERLAPPED_BASELINE, {"buckets": buckets})
     else:

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import simulate
+from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import dispatch
 from dsgd_bench.exchanges.collective.healthy_shares import HealthyShare
 
@@ -42,3 +43,40 @@ def test_a_step_takes_as_long_as_on_the_healthy_workers(tmp_path):
     results = simulate(study, results=tmp_path, jobs=1, progress=False)
     assert list(results.trials["time_per_step"]) == pytest.approx([0.4] * 2, rel=0.07)
     assert dispatch.main(["report", str(tmp_path / "study")]) == 0
+
+
+def simulate_trial(ranks, algorithm, factor=0, **compute):
+    """Return the verified trace of a run in which rank 0 is `factor` times slower."""
+    study = {
+        "study": {"ranks": ranks, "budget": {"samples": 576}},
+        "problem": {"kind": "mlp", "batch": 2, "hidden": [4]},
+        "optimizer": {"lr": 0.1, "schedule": {"kind": "wsd"}},
+        "compute": {"mode": "emulated", "seconds": 1.0, **compute},
+        "algorithm": algorithm,
+    }
+    if factor:
+        study["slowdown"] = {"kind": "constant", "ranks": [0], "factor": factor}
+    (trace,) = simulate(study, jobs=1, progress=False).traces.values()
+    assert not verify_trace(trace).failed
+    return trace
+
+
+def test_workers_that_keep_their_batch_train_like_a_smaller_job():
+    dropping = {"kind": "allreduce-balanced", "drop_stragglers": True}
+    trace = simulate_trial(4, dropping, 10, keep_batch=True, accumulation=2)
+    smaller = simulate_trial(3, {"kind": "allreduce"}, accumulation=2)
+    assert trace["samples_done"].tolist() == [0, *smaller["samples_done"]]
+    assert trace["moment_samples"][-1] == 576
+    assert trace["loss_of_mean"][-1] == pytest.approx(smaller["loss_of_mean"][-1], 1e-4)
+
+
+@pytest.mark.parametrize(
+    ("factor", "buckets", "shares"), [(2, 0, [4, 10, 10]), (10, 4, [1, 11, 12])]
+)
+def test_a_balanced_step_has_finer_shares_and_the_same_model(factor, buckets, shares):
+    balanced = {"kind": "allreduce-balanced", "buckets": buckets}
+    trace = simulate_trial(3, balanced, factor, balance_steps=True, accumulation=4)
+    plain = simulate_trial(3, {"kind": "allreduce"}, accumulation=4)
+    longest = max(trace["samples"][:, -1] * [factor, 1, 1])
+    assert longest == max(shares)
+    assert trace["loss_of_mean"][-1] == pytest.approx(plain["loss_of_mean"][-1], 1e-4)
