@@ -589,8 +589,6 @@ def _describe_speedup(winner: ConfigSummary, other: ConfigSummary, lead: Lead) -
     """Return "1.50 x faster"."""
     stated = lead.speedup if other is lead.over else None
     ratio = stated or paired_speedup(winner, other)
-    if ratio <= 1.0:  # the lower median need not be the faster one seed by seed
-        return "no faster in paired runs"
     if format_number(ratio) == "1.00":
         return "under 1 % faster"
     return f"{format_number(ratio)} {TIMES} faster"

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
@@ -15,6 +16,7 @@ from dsgd_bench.report.answer.answer_text import format_answer
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict import Certainty, decide
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
+from tests.support.runs import report_pages
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs
 
@@ -345,9 +347,10 @@ def test_the_default_answer_has_at_most_30_lines():
     for run in make_sweep_runs(seconds_of):
         spans = {"compute": 0.6, "waiting": 0.4 if run.trial.is_all_reduce else 0.0}
         times = replace(run.times, seconds={**run.times.seconds, **spans})
-        origin = replace(run.origin, oversubscribed=True, cores=2)
+        origin = structs.replace(run.origin, oversubscribed=True, cores=2)
         runs.append(replace(run, times=times, origin=origin))
-    study = replace(make_study(runs), answers=())  # these times ignore the stragglers
+    # These times ignore the stragglers, and so the predictions of the papers.
+    study = replace(report_pages.make_study(runs), answers=())
     text = "\n".join(brief.render([study], 80))
     assert "8 ranks on 2 cores" in text
     assert len(text.strip().splitlines()) <= 30, text

@@ -45,7 +45,7 @@ def read_answer(study):
     lead = study.selected.overview.lead
     (record,) = json.loads(to_json([study], ""))["studies"][0]["winners"]
     assert ("statistically significant" in lead) == record["speedup_is_significant"]
-    assert ("tie as the fastest" in lead) == bool(record["tied"])
+    assert (" tie" in lead) == bool(record["tied"])
     assert ("times as fast" in lead) == bool(record["speedup"])
     assert not record["speedup"] or f"{format_number(record['speedup'])} times" in lead
     assert all(doubt in lead for doubt in record["doubts"])

@@ -94,7 +94,7 @@ def test_every_format_has_the_answer_then_times_then_causes_then_each_caveat_onc
 
 def test_missed_targets_are_named_by_algorithm_and_nodes(sweep):
     (text,) = [each.text for each in sweep.warnings if each.kind == "unreached"]
-    assert "compare: AD-PSGD (2 and 4 nodes)." in text
+    assert "every run of AD-PSGD (2 and 4 nodes)." in text
 
 
 @pytest.mark.parametrize("columns", [60, 80, 100, 220])

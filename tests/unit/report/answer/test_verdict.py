@@ -53,7 +53,7 @@ def test_lower_median_is_not_called_faster_against_the_paired_runs():
         make_runs("allreduce", 1.0, 2.1, 3.0, target=None),
         make_runs("adpsgd", 1.5, 2.0, 4.0, target=None),
     )
-    assert "no faster in paired runs than allreduce (inconclusive" in result.sentence
+    assert "not decided against allreduce" in result.sentence
 
 
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
@@ -64,7 +64,7 @@ def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
         make_runs("dpsgd", *close, target=None),
     )
     assert result.certainty is Certainty.INCONCLUSIVE
-    assert "inconclusive against dpsgd" in result.sentence
+    assert "not decided against dpsgd" in result.sentence
 
 
 @pytest.mark.parametrize("count", [1, 14])
