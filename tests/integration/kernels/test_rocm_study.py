@@ -91,3 +91,18 @@ def test_the_doctor_describes_the_gpu_and_rccl(dsgd_bench):
     assert "gfx90a:sramecc+:xnack-; on ROCm, the built-in networks" in output
     assert "RCCL 2.30.7" in output
     assert "Multi-Process" not in output
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("parameters", [0, 2000])
+def test_a_running_average_equals_the_cpu(parameters, dsgd_bench, tmp_path):
+    (tmp_path / "amd.toml").write_text(STUDY)
+    settings = ["algorithm.kind=allreduce", "measure.average_window=1.0"]
+    settings += ["compute.device=cpu,cuda"]
+    settings += ["compute.mode=emulated", "compute.seconds=0.01"]
+    if parameters:
+        settings += [f"compute.parameters={parameters}", "measure.evaluate_every=0.02"]
+    dsgd_bench("run", "amd.toml", *(f"--set={setting}" for setting in settings))
+    first, second = map(reader.open_trace, tmp_path.glob("results/amd/*/trace.h5"))
+    assert first["loss_of_mean"][-1] == pytest.approx(second["loss_of_mean"][-1], 1e-5)
+    assert first["loss_of_mean"][-1] < first["loss_of_mean"][0]
