@@ -217,7 +217,8 @@ def missed_target(row: RunMetrics) -> bool:
 def censored_time_to_target(row: RunMetrics) -> CensoredTime | None:
     """Return the time to target, censored for a miss; None for a run without result."""
     if row.target.seconds is not None:
-        return CensoredTime(row.target.seconds, resolution=row.target.resolution or 0.0)
+        resolution = row.target.grid_resolution or 0.0
+        return CensoredTime(row.target.seconds, resolution=resolution)
     if not missed_target(row):
         return None
     if row.status == "diverged" or not row.quality.curve:

@@ -129,6 +129,7 @@ def _stored_target_metrics(trace: "Trace", stored: "TimeToTarget") -> TargetMetr
         seconds=stored.seconds,
         epochs=None if stored.samples is None else stored.samples / trace.epoch_samples,
         resolution=stored.resolution,
+        spacing=stored.spacing,
         rule=stored.rule,
         free_average=stored.free_average,
         all_reduce=stored.all_reduce,

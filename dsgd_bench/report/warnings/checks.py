@@ -745,13 +745,20 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
         points, remedy = "snapshots", "Raise measure.snapshots"
         if run.trial.factors.get("measure.evaluate_every"):
             points, remedy = "evaluations", "Lower measure.evaluate_every"
+        cause = (
+            f"{points} were far apart at the crossing. Smaller differences are not"
+            " significant"
+        )
+        if (run.target.resolution or 0.0) > 2 * (run.target.grid_resolution or 0.0):
+            cause = "it crossed the target several times"
+            remedy = "Smooth its curve with measure.average_window = 0.1"
+            if run.trial.factors.get("measure.average_window"):
+                remedy = "Choose an easier target, or raise study.repeats"
         yield (
             f"The time to target of {name_kind(run.trial.algorithm)} with"
             f" {name_slowdown(run.trial)}"
             f" ({format_number(run.target.seconds)} s) has a resolution of only"
-            f" {format_number(run.target.resolution)} s, because {points} were far"
-            " apart at the crossing. Smaller differences are not significant."
-            f" {remedy}."
+            f" {format_number(run.target.resolution)} s, because {cause}. {remedy}."
         )
 
 

@@ -67,7 +67,7 @@ COLUMNS = {
     "machine": ("TEXT", "the published part of the machine file, JSON"),
     "target_definition": ("TEXT", "`causal` or `legacy`; empty without a target"),
     "target_rule": ("TEXT", "rule that selected the model that met the target"),
-    "target_gap": ("REAL", "resolution of the time to target, seconds"),
+    "target_gap": ("REAL", "resolution of the time grid at the target, seconds"),
     "free_average_time": ("REAL", "time to target if averaging were free, seconds"),
     "final_all_reduce": ("REAL", "seconds to form the average model"),
     "nodes": ("INTEGER", "number of real or simulated nodes; 0 if it is unknown"),
@@ -317,7 +317,7 @@ def _target_columns(row: RunMetrics) -> dict[str, Any]:
     return {
         "target_definition": legacy_runs.target_definition(row) or "",
         "target_rule": row.target.rule or "",
-        "target_gap": row.target.resolution,
+        "target_gap": row.target.grid_resolution,
         "free_average_time": row.target.free_average,
         "final_all_reduce": row.target.all_reduce,
     }
