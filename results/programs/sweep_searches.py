@@ -46,9 +46,9 @@ it needs more than the first, and then gets the second."""
 
 GRADIENT_SECONDS, LINK_BYTES_PER_SECOND = 0.004, 10e9 / 8
 
-TRANSFER_RATIOS = {"small": SMALL_RATIO, "large": 0.47, "slow": 1.88}
+TRANSFER_RATIOS = {"small": SMALL_RATIO, "large": 0.47, "slow": 1.88, "fast": 0.05}
 """Transfer time over gradient time: the digits at 10 Gbit/s, and ResNet-50 with 16 bits
-at 10 and 2.5 Gbit/s."""
+at 10, 2.5 and about 100 Gbit/s."""
 
 PLAIN = ("allreduce", "sgp", "adpsgd", "odsgd-colocated", "dasgd", "independent")
 OVERLAPPED = ("allreduce", "osgp", "adpsgd-shared", "odsgd-colocated", "dasgd")
@@ -139,7 +139,7 @@ def search(task: Task, done: Sequence[Search]) -> Search:
     start, budget = guess(task, done)
     limit = short = 4 * budget
     task = task.simplify()
-    is_slow = task.kind == "dasgd" and task.transfer_ratio > SMALL_RATIO
+    is_slow = task.kind == "dasgd" and task.transfer_ratio > TRANSFER_RATIOS["fast"]
     if task.kind == "independent" or is_slow:
         baseline = find_equal(task._replace(kind="allreduce"), done)[0].budget
         limit, short = HOPELESS_FACTOR * baseline, SHORT_FACTOR * baseline
