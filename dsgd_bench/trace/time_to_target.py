@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.spec.target_margins import average_margins, local_margins
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace.sustained import sustained_index
+from dsgd_bench.trace.sustained import HOLD_FACTOR, sustained_index
 
 Floats = NDArray[np.float64]
 
@@ -46,7 +46,8 @@ class TimeToTarget(Struct, frozen=True):
     seconds : float or None
         Time to target, from the common start.
     resolution : float or None
-        Width in seconds of the interval that contains the crossing.
+        Width in seconds of the interval that contains the crossing. Without a running
+        average, it contains all crossings until the sustained one has held.
     samples : float or None
         Training samples processed by all workers until the crossing.
     rule : str or None
@@ -87,11 +88,15 @@ class TimeToTarget(Struct, frozen=True):
 
 
 class _Crossing(Struct, frozen=True):
-    """An interpolated crossing of the target: time, resolution and gradient count."""
+    """An interpolated crossing of the target: time, resolution and gradient count.
+
+    `noise` is the time from the first to the last crossing of the same curve.
+    """
 
     seconds: float
     resolution: float
     gradients: float
+    noise: float = 0.0
 
 
 def median_margin(margins: NDArray[Any]) -> Floats:
@@ -144,6 +149,7 @@ def _time_of_crossing(
     if (index := find(times, margins)) is not None:
         rule = _model_holder(arrays, trial, index)
         average = locate(np.arange(len(margins)), margins, index, rule)
+        average = _with_noise(average, trial, times, margins)
         free_average = average.seconds
         if trial.measure.final_average == "free":
             rule = "free-average"
@@ -154,6 +160,7 @@ def _time_of_crossing(
         points, margins = _median_worker_margins(arrays, trial)
         if (index := find(times[points], margins)) is not None:
             local = locate(points, margins, index, "median-worker")
+            local = _with_noise(local, trial, times[points], margins)
             options.append((local.seconds, "median-worker", local))
     if not options:
         return TimeToTarget(all_reduce=all_reduce, interpolated=interpolate)
@@ -161,13 +168,32 @@ def _time_of_crossing(
     samples = crossing.gradients * trial.mean_step_batch
     return TimeToTarget(
         seconds,
-        crossing.resolution,
+        crossing.resolution + crossing.noise,
         samples,
         rule,
         free_average,
         all_reduce,
         interpolate,
+        spacing=crossing.resolution,
     )
+
+
+def _with_noise(
+    crossing: _Crossing, trial: Trial, times: Floats, margins: Floats
+) -> _Crossing:
+    """Add the time in which a curve meets the target and leaves it again.
+
+    Evaluations at other steps could have put the crossing anywhere within that time.
+    The rule for a running average leaves no such choice.
+    """
+    if trial.measure.average_window or not crossing.seconds:
+        return crossing
+    met = margins <= 0.0
+    sustained = sustained_index(times, margins)
+    end = math.inf if sustained is None else HOLD_FACTOR * times[sustained]
+    last_miss = np.flatnonzero(~met & (times <= end)).max(initial=-1)
+    last = min(last_miss + 1, len(times) - 1)
+    return structs.replace(crossing, noise=float(times[last] - times[met.argmax()]))
 
 
 def _model_holder(arrays: Mapping[str, Floats], trial: Trial, first: int) -> TargetRule:

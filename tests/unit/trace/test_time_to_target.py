@@ -1,6 +1,7 @@
 """Time to target on a small synthetic trace; `tests/algorithms` has real runs."""
 
 import numpy as np
+import pytest
 
 from dsgd_bench.spec.trial import MeasureSpec
 from dsgd_bench.trace import time_to_target
@@ -46,3 +47,46 @@ def test_missed_target_has_no_time():
 
 def test_median_of_even_count_is_worse_middle_value():
     assert time_to_target.median_margin(np.array([3.0, -2.0, 1.0, -1.0])) == 1.0
+
+
+def compute_curve(pattern, **measure):
+    """Each step takes 1 s; a ``+`` stands for a model that meets the target."""
+    steps = np.arange(float(len(pattern)))
+    losses = np.array([0.0 if sign == "+" else 2.0 for sign in pattern])
+    arrays = {
+        "start": steps[None, :-1],
+        "duration": np.ones((1, len(steps) - 1)),
+        "serves": np.zeros(1),
+        "final_all_reduce": np.full(1, np.nan),
+        "moment_time": steps,
+        "copy_steps": steps[None],
+        "loss_of_mean": losses,
+        "accuracy_of_mean": np.full_like(steps, np.nan),
+        "norm_of_mean": np.ones_like(steps),
+        "consensus_distance": np.zeros_like(steps),
+    }
+    trial = quadratic_trial(measure=MeasureSpec(target_loss=1.0, **measure))
+    return time_to_target.compute(arrays, trial)
+
+
+@pytest.mark.parametrize(
+    ("ending", "seconds", "resolution"),
+    [
+        ("++++++++", 20, 0),
+        ("+++-++++", 20, 4),
+        ("+---++++", 24, 4),
+        ("+---++-+", 24, 7),
+        ("+++++++-", 20, 7),
+        ("+" * 15 + "-+", 20, 0),  # long after the crossing has held
+    ],
+)
+def test_resolution_includes_returns_above_the_target(ending, seconds, resolution):
+    first = compute_curve("-" * 20 + ending)
+    assert (first.seconds, first.sustained.seconds) == (20, seconds)
+    assert first.resolution == first.sustained.resolution == resolution
+    assert first.spacing == first.without_noise().sustained.resolution == 0
+
+
+def test_a_running_average_counts_from_its_last_crossing():
+    result = compute_curve("-" * 20 + "+++-++++", average_window=0.1).sustained
+    assert (result.seconds, result.resolution) == (24, 0)
