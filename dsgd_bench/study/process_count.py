@@ -5,20 +5,14 @@ import sys
 from collections.abc import Sequence
 from itertools import accumulate
 
-from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.host import environment, provenance
+from dsgd_bench.host import environment
+from dsgd_bench.host.parallel import LIMIT_VARIABLE, count_cores
 from dsgd_bench.study.plan import TrialCost
 from dsgd_bench.study.process_pool import count_blas_threads
 
-MAX_CORES_OUTSIDE_JOB = 4
-"""Cores that are used on a host that others may share, such as a login node."""
-
 MEMORY_SHARE = 0.5
 """Share of the available memory that is planned with, since the estimates are rough."""
-
-LIMIT_VARIABLE = "DSGD_BENCH_MAX_PROCESSES"
-"""Variable with which a site or a test suite lowers the default."""
 
 
 def choose_processes(costs: Sequence[TrialCost]) -> int:
@@ -38,13 +32,10 @@ def choose_processes(costs: Sequence[TrialCost]) -> int:
 
 def _count_by_cores() -> int:
     try:
-        if environment.is_rank():  # the launcher has started a copy for each core
-            return 1
-        allocated = environment.read_integer(job_env.job_variables().cpus)
+        cores = count_cores()
         threads = max(environment.thread_count(), count_blas_threads())
     except ConfigError:  # a serial simulation does not depend on these variables
         return 1
-    cores = min(provenance.usable_cores(), allocated or MAX_CORES_OUTSIDE_JOB)
     return int(cores // threads)
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from matplotlib.figure import Figure
 
+from dsgd_bench.host import parallel
 from dsgd_bench.host.garbage import collection_paused
 from dsgd_bench.report.figures import (
     blocked_time,
@@ -96,6 +97,9 @@ StudyAndCaseKinds = tuple[
 ON_REQUEST = frozenset({blocked_time.FIGURE.name})
 """Figure kinds omitted by default, because they are rarely needed and take time."""
 
+FIGURES_PER_PROCESS = 4
+"""Fewest figures for which a process is worth loading its own fonts."""
+
 
 def draw(
     studies: Sequence[StudyReport],
@@ -125,29 +129,35 @@ def draw(
         The rendered figures, and a message for each drawing error or warning.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    drawings: list[RenderedFigure] = []
-    remarks: list[str] = []
     plans = list(plan_figures(studies, folder))
     formats = sorted({*formats, *output_file.find_formats(folder)})
     key_figures = {path for study in studies for path in list_paths(study, folder)}
     for path in key_figures - {plan.path for plan in plans}:
         output_file.remove(path)  # it shows trials that are now left out
+    tasks = []
     for plan in plans:
         is_optional = plan.is_on_request or plan.kind in ON_REQUEST
         is_default = not is_optional or plan.path.exists()
         is_wanted = plan.kind == kind if kind else all_figures or is_default
-        if not is_wanted:
-            continue
-        # The collector would scan a figure's artists many times while they live.
-        with warnings.catch_warnings(record=True) as caught, collection_paused():
-            try:
-                drawings.append(drawing.draw(plan, formats))
-            except Exception as error:  # noqa: BLE001 (one failed figure must not prevent the rest of the report)
-                remarks.append(
-                    f"{plan.path.name} was not drawn: {style.describe_error(error)}."
-                )
-        remarks += [f"{plan.path.name}: {warning.message}" for warning in caught]
-    return drawings, remarks
+        if is_wanted:
+            tasks.append(partial(_draw_one, plan, formats))
+    results = parallel.run_tasks(tasks, len(tasks) // FIGURES_PER_PROCESS)
+    drawings = [figure for figure, _ in results if figure is not None]
+    return drawings, [remark for _, remarks in results for remark in remarks]
+
+
+def _draw_one(
+    plan: FigurePlan, formats: Sequence[str]
+) -> tuple[RenderedFigure | None, list[str]]:
+    """Return a figure unless it has failed, and its errors and warnings."""
+    figure, remarks, name = None, [], plan.path.name
+    # The collector would scan a figure's artists many times while they live.
+    with warnings.catch_warnings(record=True) as caught, collection_paused():
+        try:
+            figure = drawing.draw(plan, formats)
+        except Exception as error:  # noqa: BLE001 (one failed figure must not prevent the rest of the report)
+            remarks.append(f"{name} was not drawn: {style.describe_error(error)}.")
+    return figure, remarks + [f"{name}: {warning.message}" for warning in caught]
 
 
 def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[FigurePlan]:
