@@ -143,6 +143,11 @@ class ConfigSummary:
         return phases[0] if 2 * len(phases) > len(self.group.rows) else None
 
     @property
+    def has_pilot_rate(self) -> bool:
+        """Whether a pilot chose the learning rate for this algorithm."""
+        return self.trial.origins.get("rate") == "pilot"
+
+    @property
     def is_unstable(self) -> bool:
         """Whether it has a median time to target although a run diverged."""
         has_diverged = self.group.statuses["diverged"] > 0

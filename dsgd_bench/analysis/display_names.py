@@ -64,8 +64,15 @@ def name_rows(entries: Sequence[Entry]) -> list[str]:
         short_labels |= _shorten_labels(family, members)
 
     names = [name_label(short_labels[index]) for index in range(len(entries))]
-    without_hashes = [re.sub(r"@[0-9a-f]+", "", name) for name in names]
+    without_hashes = [_remove_hashes(name) for name in names]
     return without_hashes if len(set(without_hashes)) == len(set(names)) else names
+
+
+def _remove_hashes(name: str) -> str:
+    """Return a name without hashes; mark a plug-in that has a built-in's name."""
+    kind, at, _ = name.partition("@")
+    prefix = "plug-in " if at and kind in list(ALGORITHMS) else ""
+    return prefix + re.sub(r"@[0-9a-f]+", "", name)
 
 
 def _find_family(trial: TrialInfo) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.outcomes import StudyOutcome
@@ -27,6 +28,8 @@ def run_until_significant(
     run: Callable[[Study], StudyOutcome],
     max_repeats: int | None,
     broadcast: Callable[[Callable[[], Study | None]], Study | None] = lambda ask: ask(),
+    *,
+    confirm: bool = False,
 ) -> tuple[StudyOutcome, Study]:
     """Run a study, then add repeats while comparisons are inconclusive.
 
@@ -43,13 +46,20 @@ def run_until_significant(
         Maximum number of repeats per configuration. None adds no repeats.
     broadcast : callable
         Function that calls its argument on one rank and broadcasts the result.
+    confirm : bool
+        Whether to add the one round of `confirming_trials`.
 
     Returns
     -------
     (StudyOutcome, Study)
         The outcome of all trials, and the study including the added trials.
     """
+    if confirm:
+        check_confirmable(study)
     outcome = run(study)
+    if confirm and (added := broadcast(partial(_confirming_round, study, outcome))):
+        outcome = _merge_outcomes(outcome, run(added))
+        study = structs.replace(study, trials=(*study.trials, *added.trials))
     while max_repeats and not (outcome.failed or outcome.stopped or outcome.locked):
         added = broadcast(partial(_next_round, study, outcome, max_repeats))
         if added is None:
@@ -57,6 +67,26 @@ def run_until_significant(
         outcome = _merge_outcomes(outcome, run(added))
         study = structs.replace(study, trials=(*study.trials, *added.trials))
     return outcome, study
+
+
+def check_confirmable(study: Study) -> None:
+    """Raise a `ConfigError` if ``--confirm`` does not apply to a study."""
+    if any(trial.benchmark for trial in study.trials):
+        raise ConfigError(
+            "--confirm does not apply to a benchmark, which checks its advice by "
+            "itself: remove the option"
+        )
+
+
+def _confirming_round(study: Study, outcome: StudyOutcome) -> Study | None:
+    """Return the confirming trials; of several processes, the last to end gets them."""
+    from dsgd_bench.api.confirming_trials import can_choose, plan_confirmation
+
+    if outcome.failed or outcome.stopped or not can_choose(study, outcome.folder):
+        printing.print_stderr("no lead is confirmed until all trials have finished")
+        return None
+    trials = plan_confirmation(study, outcome.folder)
+    return structs.replace(study, trials=tuple(trials)) if trials else None
 
 
 def _merge_outcomes(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
@@ -74,19 +104,11 @@ def _merge_outcomes(first: StudyOutcome, later: StudyOutcome) -> StudyOutcome:
 
 def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study | None:
     """Return and announce the next round of repeats; None if there is none."""
-    from dsgd_bench import report
     from dsgd_bench.analysis.aggregation import group_runs
     from dsgd_bench.analysis.comparison import compare_configs
-    from dsgd_bench.analysis.selection.folder import Viewpoint
+    from dsgd_bench.api.confirming_trials import read_runs
 
-    simulated = any(trial.network is not None for trial in study.trials)
-    own = Viewpoint(frozenset(map(trial_id, study.trials)))
-    rows = [
-        row
-        for reported in report.read_report(outcome.folder, viewpoint=own).studies
-        if reported.folder == outcome.folder and reported.simulated == simulated
-        for row in reported.selected.rows
-    ]
+    rows = read_runs(study, outcome.folder)
     summaries = compare_configs(group_runs(_requested_rows(rows, study.trials)))
     trials = tuple(additional_trials(study.trials, summaries, max_repeats))
     if not trials:

@@ -35,6 +35,8 @@ class Submission:
         The file that `machine` was read from.
     results : Path
         Absolute path of the parent directory of the study's results folder.
+    confirms : bool
+        Whether the jobs of the largest size go on to confirm their leads.
     """
 
     study: Study
@@ -42,6 +44,7 @@ class Submission:
     machine: Machine
     machine_file: Path
     results: Path
+    confirms: bool = False
 
     @property
     def folder(self) -> Path:
@@ -94,6 +97,8 @@ class TrialGroup:
         Estimated size of all results; None if any trial has no estimate.
     checkpoint_bytes : float
         Estimated peak size of one job's checkpoints.
+    confirms : bool
+        Whether the job runs with ``--confirm``.
     """
 
     trials: tuple[Trial, ...]
@@ -103,6 +108,7 @@ class TrialGroup:
     may_add_memory: bool = True
     result_bytes: float | None = None
     checkpoint_bytes: float = 0.0
+    confirms: bool = False
 
     @property
     def ranks(self) -> int:

@@ -58,13 +58,27 @@ def render_template(template: Path, variables: Mapping[str, Any]) -> str:
         keep_trailing_newline=True,
     )
     try:
-        return environment.get_template(template.name).render(variables)
+        script = environment.get_template(template.name).render(variables)
     except jinja2.TemplateError as error:
         path = getattr(error, "filename", None) or template
         line = f", line {error.lineno}" if hasattr(error, "lineno") else ""
         raise ConfigError(
             f"the template {path}{line} cannot be used: {error.message}"
         ) from None
+    return _add_confirmation(script) if variables.get("confirms") else script
+
+
+def _add_confirmation(script: str) -> str:
+    """Add ``--confirm`` to a script, which may come from a site's own template."""
+    if not _RUN_COMMAND.search(script):
+        raise ConfigError(
+            "the template has no line with `dsgd_bench run`: submit without --confirm, "
+            "and add that option once the jobs have finished"
+        )
+    return _RUN_COMMAND.sub(
+        lambda match: match[0].replace(f"{match[1]} run", f"{match[1]} run --confirm"),
+        script,
+    )
 
 
 def replace_command(script: str, words: Sequence[str]) -> str:
@@ -106,6 +120,7 @@ def template_variables(
         "study_file": study_copy_path(submission),
         "machine_file": submission.machine_file.name,
         "changes": submission.changes,
+        "confirms": group.confirms,
     }
 
 

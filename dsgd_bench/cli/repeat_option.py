@@ -1,4 +1,4 @@
-"""The command-line option that adds repeats until comparisons are significant."""
+"""The command-line options that add repeats to test for significance."""
 
 import argparse
 
@@ -16,4 +16,14 @@ def add_until_significant(command: argparse.ArgumentParser) -> None:
         help="add repeats, up to N per configuration, until the differences from "
         "AllReduce-SGD are statistically significant (default: only the "
         "study's repeats)",
+    )
+
+
+def add_confirm_option(command: argparse.ArgumentParser) -> None:
+    """Add ``--confirm`` to a command that runs or submits a study."""
+    command.add_argument(
+        "--confirm",
+        action="store_true",
+        help="where an algorithm leads at the largest size, test it against the best "
+        "all-reduce on six new seeds; it can also be added afterwards",
     )

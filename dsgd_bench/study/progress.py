@@ -63,10 +63,19 @@ class MeasurementStage:
 
 def format_label(item: Trial | MeasurementStage) -> str:
     """Return the display label of a trial or measurement stage."""
+    if isinstance(item, MeasurementStage):
+        return item.description
+    if not item.protocol or item.env:
+        return naming.describe_trial(item)
+    # The sweep's progress uses the names of its answer. Most ranks need no analysis.
+    from dsgd_bench.analysis.aggregation import trial_info
+    from dsgd_bench.analysis.display_names import name_label, name_slowdown
+
+    trial = trial_info(item, "")
+    size = "large messages and " if item.compute.parameters else ""
     return (
-        item.description
-        if isinstance(item, MeasurementStage)
-        else naming.describe_trial(item)
+        f"{name_label(trial.label)} on {naming.ranks_label(item)} with"
+        f" {size}{name_slowdown(trial)}, repeat {item.repeat}"
     )
 
 

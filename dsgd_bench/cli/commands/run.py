@@ -20,7 +20,7 @@ from dsgd_bench.cli.arguments import (
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.interruption import advise_on_interrupt
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_significant
+from dsgd_bench.cli.repeat_option import add_confirm_option, add_until_significant
 from dsgd_bench.cli.rerun_option import (
     add_rerun_disturbed_option,
     add_rerun_legacy_option,
@@ -97,6 +97,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="inside an MPI job, repeat a benchmark's failed trials instead of "
         "continuing past them; all other runs repeat failed trials anyway",
     )
+    add_confirm_option(command)
     add_until_significant(command)
     add_tune_option(command)
     add_rerun_legacy_option(command)
@@ -151,7 +152,9 @@ def execute(arguments: argparse.Namespace) -> int:
             display = PreloadingDisplay(progress)
             return runner.run_study(study, machine, arguments.results, display)
 
-    outcome, study = run_until_significant(study, run_all, arguments.until_significant)
+    outcome, study = run_until_significant(
+        study, run_all, arguments.until_significant, confirm=arguments.confirm
+    )
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 
@@ -175,6 +178,8 @@ def _record_pending(
     from dsgd_bench.study.ranks import stopping
     from dsgd_bench.trace import command_record, pending
 
+    if arguments.confirm and command_record.adds_repeats(study):
+        return pending.recorded(study, arguments.results)
     if arguments.trials and not study.tables:  # a job's snapshot
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
@@ -258,7 +263,11 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                 return cast("Study | None", fabric.gather(decision)[0])
 
         outcome, study = run_until_significant(
-            study, run_all, arguments.until_significant, broadcast_decision
+            study,
+            run_all,
+            arguments.until_significant,
+            broadcast_decision,
+            confirm=arguments.confirm,
         )
         # Plotting many trials can be slow.
         with rank_process.heartbeat_only_watchdog(fabric):

@@ -16,7 +16,7 @@ from dsgd_bench.cli.arguments import (
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.interruption import advise_on_interrupt
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
-from dsgd_bench.cli.repeat_option import add_until_significant
+from dsgd_bench.cli.repeat_option import add_confirm_option, add_until_significant
 from dsgd_bench.cli.rerun_option import add_rerun_legacy_option, set_aside_legacy
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_outcome import report_outcome
@@ -59,6 +59,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_study_arguments(command, nodes_of="network")
     add_results_option(command)
     _add_simulation_options(command)
+    add_confirm_option(command)
     add_until_significant(command)
     add_tune_option(command)
     add_rerun_legacy_option(command)
@@ -152,7 +153,9 @@ def execute(arguments: argparse.Namespace) -> int:
                 study, arguments.results, display, processes
             )
 
-    outcome, study = run_until_significant(study, run_all, arguments.until_significant)
+    outcome, study = run_until_significant(
+        study, run_all, arguments.until_significant, confirm=arguments.confirm
+    )
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
 

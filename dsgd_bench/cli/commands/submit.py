@@ -19,6 +19,7 @@ from dsgd_bench.cli.arguments import (
 )
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.job_costs import print_job_table
+from dsgd_bench.cli.repeat_option import add_confirm_option
 from dsgd_bench.cli.rerun_option import (
     add_rerun_disturbed_option,
     add_rerun_legacy_option,
@@ -79,6 +80,7 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="submit only the trials that failed, or did not fit their job",
     )
+    add_confirm_option(command)
     add_tune_option(command)
     add_rerun_legacy_option(command)
     add_rerun_disturbed_option(command)
@@ -100,6 +102,9 @@ def execute(arguments: argparse.Namespace) -> int:
     if arguments.rerun_disturbed:
         study = select_for_submit(study, submission)
     submission = replace(submission, study=study)
+    if arguments.confirm:
+        submission = _request_confirmation(submission)
+        study = submission.study
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     _warn_about_shadowed_mpi(machine)
     _warn_about_unrequested_gpus(submission)
@@ -115,6 +120,35 @@ def execute(arguments: argparse.Namespace) -> int:
         rerun_disturbed=arguments.rerun_disturbed,
     )
     return 0
+
+
+def _request_confirmation(submission: Submission) -> Submission:
+    """Add the confirming trials, or leave them to the job if they are not known yet."""
+    from msgspec import structs
+
+    from dsgd_bench.api.confirming_trials import can_choose, plan_confirmation
+    from dsgd_bench.api.sequential_testing import check_confirmable
+    from dsgd_bench.batch import records, registry, states
+    from dsgd_bench.config.identity import trial_id
+
+    study, folder = submission.study, submission.folder
+    check_confirmable(study)
+    jobs = records.read_records(folder / JOBS_FOLDER)
+    ranks = max(trial.mpi_ranks for trial in study.trials)
+    ids = {trial_id(trial) for trial in study.trials if trial.mpi_ranks == ranks}
+    is_running = any(
+        states.is_active(state) and ids.intersection(jobs[path].trials)
+        for path, state in registry.query_states(jobs).items()
+    )
+    if is_running:
+        printing.print_stderr(
+            f"dsgd-bench: a job on {pluralize(ranks, 'rank')} is queued or running; "
+            "unless it was submitted with --confirm, repeat this command when it ends"
+        )
+    if is_running or not can_choose(study, folder):
+        return replace(submission, confirms=True)
+    trials = (*study.trials, *plan_confirmation(study, folder))
+    return replace(submission, study=structs.replace(study, trials=trials))
 
 
 def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
 from dsgd_bench.analysis.leader import count_required_runs
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
 from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
@@ -38,8 +39,9 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return _advise_on_misses(missed)
     if not (headline.verdict.behind or len(headline.verdict.leaders) > 1):
         return ""
-    repeats = _advise_on_repeats(headline, columns)
-    if headline.trial.target and untuned:
+    repeats = _advise_on_significance(headline, columns)
+    is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
+    if headline.trial.target and untuned and not is_confirmed_first:
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
 
@@ -79,14 +81,35 @@ def _advise_on_tuning(columns: Sequence[Column]) -> str:
     configs = [config for column in columns for config in column.verdict.configs]
     seconds = estimate_tuning_seconds(config.group.first for config in configs)
     return (
-        "--tune gives each algorithm its own learning rate (about"
+        "--tune searches each algorithm's learning rate (about"
         f" {format_roughly(seconds)} of CPU time)."
     )
+
+
+def _advise_on_significance(headline: Column, columns: Sequence[Column]) -> str:
+    """Advise a confirmation, and more repeats only where that cannot decide."""
+    largest = max(column.size for column in columns)
+    for column in columns:
+        verdict = column.verdict
+        is_decided = verdict.lead and verdict.lead.significant
+        if column.size < largest or is_decided or verdict.doubts:
+            continue
+        pair = choose_pair(verdict.configs)
+        if pair and len(pair.leader.group.rows) == pair.first_repeats <= NEW_SEEDS:
+            return (
+                f"To test the leads on {NEW_SEEDS} new seeds, run again with --confirm"
+            )
+    if any(row.trial.is_all_reduce for row in headline.verdict.leaders):
+        return ""
+    lead = headline.verdict.lead
+    return "" if lead and lead.significant else _advise_on_repeats(headline, columns)
 
 
 def _advise_on_repeats(headline: Column, columns: Sequence[Column]) -> str:
     """Return the number of runs at which the test can next decide an open lead."""
     runs = min(len(row.group.rows) for row in headline.verdict.rows if row.can_win)
+    if headline.verdict.has_confirmation:  # too late for all pairs to agree
+        runs = max(runs + NEW_SEEDS, min(LOOK_SHARES))
     required = max(count_required_runs(column.verdict.configs) for column in columns)
     if runs >= required:
         lead = headline.verdict.lead

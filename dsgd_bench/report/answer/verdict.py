@@ -348,6 +348,8 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
             if shared
             else "only the study's learning rates were tried"
         )
+        if all(c.has_pilot_rate for v in verdicts for c in _contenders(v.configs)):
+            tried = "the learning rates come from a pilot"
         return f"The ranking is untuned: {tried} (see dsgd-bench tune)."
     if not all(searches):
         configs = [config for v in verdicts for config in _contenders(v.configs)]

@@ -37,6 +37,7 @@ from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
 from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot
+from dsgd_bench.study.submission.confirming_jobs import add_confirmation
 from dsgd_bench.study.submission.replaced_jobs import describe_replaced_jobs
 from dsgd_bench.trace import trials
 from dsgd_bench.trial import ballast
@@ -312,17 +313,15 @@ def _group_by_size(
         checkpoints = [disk_use.estimate_checkpoint_bytes(cost) for cost in members]
         resumes = submission.machine.when_stopped != "rerun"
         added = _estimate_confirmations(submission, members)
-        groups.append(
-            TrialGroup(
-                trials=tuple(cost.trial for cost in members),
-                seconds=None if seconds is None else seconds + added,
-                batch=batch,
-                cores_per_rank=batch.cores_per_rank
-                or submission.machine.threads_per_rank,
-                result_bytes=_sum_if_known(results),
-                checkpoint_bytes=max(checkpoints) if resumes else 0.0,
-            )
+        group = TrialGroup(
+            trials=tuple(cost.trial for cost in members),
+            seconds=None if seconds is None else seconds + added,
+            batch=batch,
+            cores_per_rank=batch.cores_per_rank or submission.machine.threads_per_rank,
+            result_bytes=_sum_if_known(results),
+            checkpoint_bytes=max(checkpoints) if resumes else 0.0,
         )
+        groups.append(add_confirmation(submission, group, costs))
     return groups
 
 

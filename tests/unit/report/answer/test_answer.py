@@ -173,9 +173,8 @@ def test_too_few_runs_give_the_range_of_their_speedups():
 
 
 @pytest.mark.parametrize("count", range(1, 7))
-@pytest.mark.parametrize("baseline", ["allreduce", "allreduce-bucketed"])
-def test_the_advised_repeats_are_the_fewest_that_decide(baseline, count):
-    rivals = [baseline, "dasgd", "independent", "adpsgd", "dpsgd", "dsgt"][:count]
+def test_without_all_reduce_the_advised_repeats_are_the_fewest_that_decide(count):
+    rivals = ["osgp", "dasgd", "independent", "adpsgd", "dpsgd", "dsgt"][:count]
 
     def repeat(runs):
         slower = (make_runs(kind, *[5.0] * runs) for kind in rivals)
@@ -308,6 +307,16 @@ def test_a_loser_under_large_messages_does_not_change_the_exit_status(is_large):
 
     study = make_study(make_sweep_runs(seconds_of, "study.ranks=8"))
     assert Report((study,), "").status().missed != is_large
+
+
+@pytest.mark.parametrize("source", ["pilot", "written"])
+def test_a_lead_at_the_pilots_rates_is_confirmed_before_any_tuning(source):
+    runs = make_runs("sgp", 1.0) + make_runs("allreduce", 1.3)
+    overview = answer(
+        replace(run, trial=replace(run.trial, origins={"rate": source})) for run in runs
+    )
+    assert note(overview, "Next").endswith("--confirm")
+    assert ("--tune" in note(overview, "Next")) == (source == "written")
 
 
 def test_the_two_factors_give_the_speedup():

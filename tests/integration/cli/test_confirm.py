@@ -1,0 +1,70 @@
+"""``--confirm`` in the first command and afterwards, for every way to run a study."""
+
+import json
+
+import pytest
+
+from dsgd_bench.io.trial_folder import READY
+from tests.integration.cli.command_line import wait_until
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+
+SUBMIT = ("submit", "--machine", ROOT / "jobs" / "workstation.toml")
+
+# The straggler makes AD-PSGD's lead per epoch far larger than any timing noise.
+STUDY = """
+study = { ranks = 2, budget = { steps = 3 } }
+problem = { kind = "quadratic" }
+algorithm = { kind = ["allreduce", "adpsgd", "sgp"] }
+compute = { mode = "emulated", seconds = 0.001 }
+slowdown = { kind = "constant", ranks = [0], factor = 200 }
+"""
+
+
+@pytest.fixture
+def study(dsgd_bench, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return dsgd_bench.study(text=STUDY)
+
+
+def read_confirmed(dsgd_bench, first_trials=3):
+    """Return the verdict at the largest size, after checking that a pair was added."""
+    folder = dsgd_bench.folder / "results" / "tiny"
+    assert len(list(folder.glob(f"*/{READY}"))) == first_trials + 12
+    verdict = json.loads((folder / "summary.json").read_text())["studies"][0][
+        "winners"
+    ][-1]
+    assert (verdict["winner"], verdict["rival"]) == ("adpsgd", "allreduce")
+    assert verdict["speedup_interval"]
+    return verdict
+
+
+@pytest.mark.ci
+def test_a_simulation_confirms_the_largest_size_once(dsgd_bench, study):
+    command = "simulate", study, "--ranks", "2,3", "-j", "1"
+    assert "--confirm" in dsgd_bench(*command).stdout
+    for options in ["--confirm"], ["--confirm"], []:
+        process = dsgd_bench(*command, *options)
+        assert process.returncode == 0, process.stderr
+        assert read_confirmed(dsgd_bench, first_trials=6)["speedup_is_significant"]
+
+
+def test_the_ranks_of_an_enclosing_job_confirm(dsgd_bench, study):
+    process = dsgd_bench.in_job(2, "run", study, "--confirm")
+    assert process.returncode == 0, process.stderr
+    read_confirmed(dsgd_bench)
+
+
+@pytest.mark.parametrize("finished", ["adpsgd", "allreduce,adpsgd,sgp"])
+def test_a_submitted_job_confirms_trials_that_finished_before(
+    dsgd_bench, study, finished
+):
+    dsgd_bench("run", study, "--set", f"algorithm.kind={finished}")
+    process = dsgd_bench(*SUBMIT, study, "--confirm")
+    assert process.returncode == 0, process.stderr
+    (job,) = dsgd_bench.folder.glob("results/tiny/jobs/0001-*")
+    wait_until((job / "ended.txt").exists)
+    assert (job / "ended.txt").read_text() == "completed", (job / "job.log").read_text()
+    read_confirmed(dsgd_bench)
+    assert "nothing to submit" in dsgd_bench(*SUBMIT, study, "--confirm").stdout
