@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "f86e01b3"
+LATEST = "e80bf62c"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -39,6 +39,7 @@ TRACE_FORMATS = {
     "trace-12": 12,
     "f86e01b3": 12,
     "trace-13": 13,
+    "e80bf62c": 13,
     "trace-14": 14,
 }
 CHECKPOINT_FORMATS = {
@@ -53,6 +54,7 @@ CHECKPOINT_FORMATS = {
     "266f7fa0": 5,
     "d02bd815": 5,
     "f86e01b3": 5,
+    "e80bf62c": 5,
 }
 LONG_TRIAL_FORMATS = {
     "long-trials-0.4.0": 3,
@@ -144,6 +146,7 @@ RAISED_RULES = {
     "266f7fa0": {},
     "d02bd815": {},
     "f86e01b3": {},
+    "e80bf62c": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

@@ -75,7 +75,16 @@ def test_new_settings_are_appended_in_the_order_of_their_releases(released, tmp_
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "release",
-    ["7fa615a9", RESTORED, "15304ff8", "20b2526d", "266f7fa0", "d02bd815", "f86e01b3"],
+    [
+        "7fa615a9",
+        RESTORED,
+        "15304ff8",
+        "20b2526d",
+        "266f7fa0",
+        "d02bd815",
+        "f86e01b3",
+        "e80bf62c",
+    ],
 )
 def test_every_file_of_a_released_report_keeps_its_positions(release, tmp_path):
     results = unpack(release, tmp_path) / "results"
