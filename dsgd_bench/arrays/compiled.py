@@ -68,6 +68,13 @@ else:
         "transformer_gradient",
         "transformer_losses",
         "gossip_step",
+        "extract_bfloat16",
+        "replace_bfloat16",
+        "allreduce_bfloat16",
+        "write_bfloat16_sum",
+        "sum_bfloat16_pairs",
+        "published_bfloat16_step",
+        "push_bfloat16_step",
         "local_step",
         "global_and_local_step",
     ):

@@ -1,5 +1,7 @@
 """The formats bfloat16 and float16, and conversion within a vector's own memory."""
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from dsgd_bench.arrays.codecs import codec_kernels
@@ -46,6 +48,11 @@ def packed_bytes(x: Array) -> Bytes:
     return x.view(np.uint8)[: 2 * x.size]
 
 
+def free_bytes(x: Array) -> Bytes:
+    """Return the memory of `x` that follows its `packed_bytes`."""
+    return x.view(np.uint8)[2 * x.size :]
+
+
 def _doubling_slices(size: int) -> list[slice]:
     """Return slices after the head, each of which is encoded before its own start."""
     count = (max(size - 1, 0) // HEAD_ELEMENTS).bit_length()
@@ -60,20 +67,83 @@ class SixteenBitFormat:
     ----------
     encode, decode, add : callable
         The ``write``, ``read`` and ``add`` functions of `CodecKernels`.
+    is_compiled : bool
+        Whether the C extension has fused kernels for this format and device.
     """
 
     def __init__(self, name: str, like: Array) -> None:
         self.name, kernels = name, codec_kernels(like)
+        self.is_compiled = name == "bfloat16" and not on_gpu(like)
+        self._dtype = like.dtype
         self.encode, self.decode, self.add = (
             (kernels.write_half, kernels.read_half, kernels.add_half)
             if name == "float16"
             else (kernels.write_bfloat16, kernels.read_bfloat16, kernels.add_bfloat16)
         )
 
-    def extract(self, x: Array, encoded: Bytes) -> None:
-        """Encode `x`, and leave only the rounding error in it."""
-        self.encode(x, encoded)
-        self.add(encoded, -1.0, x)
+    def extract(
+        self, x: Array, encoded: Bytes, share: float = 1.0, copies: float = 1.0
+    ) -> None:
+        """Encode `share` times `x`, and subtract the rounded value `copies` times.
+
+        By default, only the rounding error is left in `x`.
+        """
+        if self.is_compiled and host_kernels.extract_bfloat16(
+            x, encoded, share, copies
+        ):
+            return
+        is_whole = on_gpu(x) and share == 1.0  # it needs no temporary
+        for part in [slice(0, x.size)] if is_whole else pieces(x):
+            block, out = x[part], encoded[byte_range(part)]
+            self.encode(block if share == 1.0 else block * share, out)
+            self.add(out, -copies, block)
+
+    def replace_rounded(self, x: Array, encoded: Bytes) -> None:
+        """Keep the rounding error of the host vector `x`, and add `encoded` to it."""
+        if self.is_compiled and host_kernels.replace_bfloat16(x, encoded):
+            return
+        for part in blocks(x):
+            self.extract(x[part], encoded_like(x[part]))
+            self.add(encoded[byte_range(part)], 1.0, x[part])
+
+    @np.errstate(all="ignore")  # the caller checks the result
+    def sum_encoded(self, vectors: Sequence[Bytes], scale: float, out: Bytes) -> None:
+        """Encode the scaled sum of encoded `vectors` in `out`, which may be one."""
+        if self.is_compiled and self._dtype == np.float32:
+            end = out.size - out.size % 4  # the kernel takes pairs of elements
+            *pairs, result = (x[:end].view(np.float32) for x in (*vectors, out))
+            if host_kernels.sum_bfloat16_pairs(pairs, scale, result):
+                vectors, out = [x[end:] for x in vectors], out[end:]
+        first, *others = vectors
+        for part in pieces(out.view(np.uint16)) if out.size else ():
+            position = byte_range(part)
+            total = np.empty_like(out, self._dtype, shape=part.stop - part.start)
+            self.decode(first[position], total)
+            for other in others:
+                self.add(other[position], 1.0, total)
+            total *= scale
+            self.encode(total, out[position])
+
+    def encode_sum(self, vectors: Sequence[Array], scale: float, out: Bytes) -> None:
+        """Encode the scaled sum of the rounded host `vectors`."""
+        if self.is_compiled and host_kernels.write_bfloat16_sum(vectors, scale, out):
+            return
+        for part in blocks(vectors[0]):
+            rounded = [encoded_like(vector[part]) for vector in vectors]
+            for vector, encoded in zip(vectors, rounded, strict=True):
+                self.encode(vector[part], encoded)
+            self.sum_encoded(rounded, scale, out[byte_range(part)])
+
+    def allreduce(self, vectors: Sequence[Array], scale: float) -> None:
+        """Replace all host `vectors` by the decoded result of `encode_sum`."""
+        if self.is_compiled and host_kernels.allreduce_bfloat16(vectors, scale):
+            return
+        for part in blocks(vectors[0]):
+            views = [vector[part] for vector in vectors]
+            encoded = encoded_like(views[0])
+            self.encode_sum(views, scale, encoded)
+            for view in views:
+                self.decode(encoded, view)
 
     def average_pair(self, own: Bytes, remote: Bytes, remainder: Array) -> None:
         """Average two encoded host vectors, and conserve their sum with `remainder`.
@@ -101,6 +171,16 @@ class SixteenBitFormat:
         self.encode(head.copy(), packed[: 2 * head.size])
         for part in _doubling_slices(x.size):
             self.encode(x[part], packed[byte_range(part)])
+        return packed
+
+    def pack_sum(self, vectors: Sequence[Array], scale: float) -> Bytes:
+        """Act like `pack` on the first vector, with the values of `encode_sum`."""
+        packed = packed_bytes(vectors[0])
+        head, *others = (vector[:HEAD_ELEMENTS] for vector in vectors)
+        self.encode_sum([head.copy(), *others], scale, packed[: 2 * head.size])
+        for part in _doubling_slices(vectors[0].size):
+            views = [vector[part] for vector in vectors]
+            self.encode_sum(views, scale, packed[byte_range(part)])
         return packed
 
     def unpack(self, x: Array) -> None:

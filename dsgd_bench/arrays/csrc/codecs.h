@@ -8,6 +8,7 @@
 #include "signs.h"
 #include "int4.h" /* after signs.h, which defines SCALE_BYTES */
 #include "sixteen_bit.h"
+#include "bfloat16_steps.h" /* after sixteen_bit.h */
 #include "strided.h"
 #include "top_k.h"
 
@@ -20,6 +21,13 @@ static const Kernel TYPED(codec_kernels)[] = {
     ENTRY(add_bfloat16, "bsw"),
     ENTRY(average_half_pair, "BBw"),
     ENTRY(average_bfloat16_pair, "BBw"),
+    ENTRY(extract_bfloat16, "wBss"),
+    ENTRY(replace_bfloat16, "wb"),
+    ENTRY(allreduce_bfloat16, "Ws"),
+    ENTRY(write_bfloat16_sum, "RsB"),
+    ENTRY(sum_bfloat16_pairs, "Rso"),
+    ENTRY(published_bfloat16_step, "wrBsssssB"),
+    ENTRY(push_bfloat16_step, "wrBssssswbBss"),
     ENTRY(write_signs, "rB"),
     ENTRY(read_signs, "bw"),
     ENTRY(add_signs, "bsw"),

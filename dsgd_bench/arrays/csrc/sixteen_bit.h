@@ -2,6 +2,10 @@
 #ifndef DSGD_SIXTEEN_BIT_H
 #define DSGD_SIXTEEN_BIT_H
 
+/* The address to pass to PREFETCH at element i for a 16-bit vector, which advances more
+ * slowly than the reals. */
+#define PACED(encoded, i) ((const void *)((uintptr_t)(encoded) - (i) * (sizeof(real) - 2)))
+
 static inline uint16_t bfloat16_of(float x) {
     const uint32_t bits = bits_of_float(x);
     return (x != x ? bits | 0x400000 : bits + 0x8000) >> 16;
@@ -113,7 +117,7 @@ KERNEL(write_bfloat16) {
     if (arg[1].bytes != 2 * n) return false;
     const real *x = arg[0].data;
     word16 *encoded = arg[1].data;
-    FOR_EACH(i, n) encoded[i] = bfloat16_of(x[i]);
+    FOR_EACH_PREFETCHED(i, n, x, PACED(encoded, start_)) encoded[i] = bfloat16_of(x[i]);
     return true;
 }
 
@@ -121,7 +125,7 @@ KERNEL(read_bfloat16) {
     if (arg[0].bytes != 2 * n) return false;
     const word16 *encoded = arg[0].data;
     real *out = arg[1].data;
-    FOR_EACH(i, n) out[i] = from_bfloat16(encoded[i]);
+    FOR_EACH_PREFETCHED(i, n, out, PACED(encoded, start_)) out[i] = from_bfloat16(encoded[i]);
     return true;
 }
 
@@ -130,7 +134,8 @@ KERNEL(add_bfloat16) {
     const word16 *encoded = arg[0].data;
     const real weight = arg[1].number;
     real *out = arg[2].data;
-    FOR_EACH(i, n) out[i] += weight * from_bfloat16(encoded[i]);
+    FOR_EACH_PREFETCHED(i, n, out, PACED(encoded, start_))
+        out[i] += weight * from_bfloat16(encoded[i]);
     return true;
 }
 
@@ -161,7 +166,7 @@ KERNEL(average_bfloat16_pair) {
     if (arg[0].bytes != 2 * n || arg[1].bytes != 2 * n) return false;
     word16 *own = arg[0].data, *remote = arg[1].data;
     real *remainder = arg[2].data;
-    FOR_EACH(i, n) {
+    FOR_EACH_PREFETCHED(i, n, remainder, PACED(own, start_), PACED(remote, start_)) {
         const real total = remainder[i] + from_bfloat16(own[i]) + from_bfloat16(remote[i]);
         const float sent = round_to_bfloat16(total / 2), kept = round_to_bfloat16(total - sent);
         remainder[i] = total - sent - kept;
