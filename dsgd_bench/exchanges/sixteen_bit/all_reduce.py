@@ -1,22 +1,24 @@
 """A 16-bit all-reduce of messages that needs no buffer of the vector's size.
 
-The vector is packed into the first half of its own memory. Each rank owns one chunk,
-and receives the other ranks' copies of it in the second half. It sums them in full
-precision, and sends the rounded mean to all, who therefore end with the same bits.
+The vector is packed into the first half of its own memory, and other ranks' chunks
+arrive in the second half. Ranks that share a host sum among themselves first, so that
+the host sends a single vector.
 """
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import cycle, pairwise
+from itertools import cycle
 
 import numpy as np
 
 from dsgd_bench.arrays import Array, finish
-from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, byte_range, pieces
+from dsgd_bench.arrays.host_codecs import Bytes
+from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, free_bytes
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.fabric.base import Fabric, Messages
 from dsgd_bench.fabric.columns import CategoryTimers
+from dsgd_bench.fabric.sixteen_bit_sum import ChunkedSum, SumGroup
 
 WINDOW = 3
 """Vectors in flight to their owners, and also back, so that the links stay busy."""
@@ -25,58 +27,60 @@ POLL_SECONDS = 1e-3
 """Interval at which a rank looks for a vector while later ones are in flight."""
 
 
+def plan_stages(hosts: Sequence[str], rank: int) -> list[SumGroup]:
+    """Return the groups in which `rank` sums: all ranks, or its host and its peers.
+
+    Its peers own the same chunk on the other hosts. A host's sum is scaled down, so
+    that float16 does not overflow.
+    """
+    size = len(hosts)
+    nodes: dict[str, list[int]] = {}
+    for member, host in enumerate(hosts):
+        nodes.setdefault(host, []).append(member)
+    if len(nodes) in (1, size):
+        return [SumGroup(range(size), rank, size, 1 / size)]
+    widths, node = [len(ranks) for ranks in nodes.values()], nodes[hosts[rank]]
+    position, owners = node.index(rank), min(widths)
+    peers = [rank]
+    if position < owners:
+        peers = [ranks[position] for ranks in nodes.values()]
+    return [
+        SumGroup(node, position, owners, 1 / max(widths)),
+        SumGroup(peers, peers.index(rank), len(peers), max(widths) / size),
+    ]
+
+
 class _Reduction:
-    """The average of one vector, which the constructor packs."""
+    """The average of one packed vector; each of the `stages` sums a smaller chunk."""
 
     def __init__(
-        self, fabric: Fabric, form: SixteenBitFormat, x: Array, channel: Messages
+        self, form: SixteenBitFormat, stages: Sequence[ChunkedSum], channel: Messages
     ) -> None:
-        rank, n = fabric.rank, fabric.size
-        self._format, self._x, self._channel = form, x, channel
+        self._format, self._channel = form, channel
+        *self._within_host, self._last = stages
         self.is_done = False
-        packed = form.pack(x)
-        ends = (2 * (x.size * k // n) for k in range(n + 1))
-        self._chunks = [packed[start:stop] for start, stop in pairwise(ends)]
-        self._own = self._chunks[rank]
-        self._others = [(rank + hop) % n for hop in range(1, n)]
-        free, length = x.view(np.uint8)[packed.size :], self._own.size
-        if free.size < (n - 1) * length:  # only with fewer than n^2 elements
-            free = np.empty_like(free, shape=(n - 1) * length)
-        self._copies = [free[k * length :][:length] for k in range(n - 1)]
-        self._copies.insert(rank, self._own)
 
     def scatter(self) -> None:
-        """Start sending the chunks to their owners."""
-        for rank in reversed(self._others):
-            self._channel.receive(self._copies[rank], rank)
-        for rank in self._others:
-            self._channel.send(self._chunks[rank], rank)
+        """Sum within the host, and start sending the chunks to their owners."""
+        for stage in self._within_host:
+            stage.scatter(self._channel)
+            self._channel.wait()
+            stage.reduce(self._format)
+        self._last.scatter(self._channel)
 
     def reduce(self) -> None:
         """Wait for the own chunk, average it, and start exchanging the means."""
-        channel = self._channel
-        channel.wait()
-        self._average_copies()
-        for rank in reversed(self._others):
-            channel.receive(self._chunks[rank], rank)
-        for rank in self._others:
-            channel.send(self._own, rank)
+        self._channel.wait()
+        self._last.reduce(self._format)
+        self._last.gather(self._channel)
 
     def complete(self) -> None:
-        """Wait for the means."""
+        """Wait for the means, and share them within the host."""
         self._channel.wait()
+        for stage in self._within_host:
+            stage.gather(self._channel)
+            self._channel.wait()
         self.is_done = True
-
-    @np.errstate(all="ignore")  # the caller checks the result
-    def _average_copies(self) -> None:
-        form, (first, *others) = self._format, self._copies
-        for part in pieces(self._x[: self._own.size // 2]):
-            mean, where = np.empty_like(self._x[part]), byte_range(part)
-            form.decode(first[where], mean)
-            for copy in others:
-                form.add(copy[where], 1.0, mean)
-            mean *= 1 / len(self._copies)
-            form.encode(mean, self._own[where])
 
 
 class MessageAllReduce:
@@ -84,6 +88,10 @@ class MessageAllReduce:
 
     def __init__(self, fabric: Fabric, form: SixteenBitFormat) -> None:
         self._fabric, self._format = fabric, form
+        self._groups = plan_stages(fabric.nodes(), fabric.rank)
+        # Two stages wait in every phase, so ranks must run the phases in one order.
+        self._window = WINDOW if len(self._groups) == 1 else 1
+        self._spare: Bytes | None = None
         self._channels = [fabric.messages() for _ in range(2 * WINDOW)]
         self._next_channel = cycle(self._channels)
         self._thread, self._mutex = CommunicationThread(fabric), fabric.mutex()
@@ -122,10 +130,24 @@ class MessageAllReduce:
         fabric = self._fabric
         finish(x)  # the wait for the backward pass is not update time
         started = fabric.now()
-        reduction = _Reduction(fabric, self._format, x, next(self._next_channel))
+        packed, free, stages = self._format.pack(x), self._find_free_bytes(x), []
+        for group in self._groups:
+            stages.append(ChunkedSum(group, packed, free))
+            packed = stages[-1].own
+        reduction = _Reduction(self._format, stages, next(self._next_channel))
         finish(x)
         fabric.ledger.training.update += fabric.now() - started
         return reduction
+
+    def _find_free_bytes(self, x: Array) -> Bytes:
+        """Return memory for arrivals, which exceed `x` only if hosts differ in size."""
+        free, (ranks, position, owners, _) = free_bytes(x), self._groups[0]
+        if owners == len(ranks) or position >= owners:
+            return free
+        needed = 2 * (len(ranks) - 1) * -(-x.size // owners)
+        if self._spare is None or self._spare.size < needed:
+            self._spare = np.empty_like(free, shape=needed)
+        return self._spare
 
     def _unpack(self, x: Array, entered: float) -> None:
         ledger, done = self._fabric.ledger, self._fabric.now()
@@ -149,7 +171,9 @@ class MessageAllReduce:
     def _fill_window(self, in_flight: deque[_Reduction], *, is_busy: bool) -> bool:
         """Scatter queued vectors while channels are free; return if work remains."""
         with self._mutex:
-            count = min(len(self._queue), WINDOW - len(in_flight))
+            count = min(len(self._queue), self._window - len(in_flight))
+            if is_busy and self._window == 1:
+                count = 0
             taken = [self._queue.popleft() for _ in range(count)]
             if not (in_flight or taken or is_busy):
                 self._newest = None

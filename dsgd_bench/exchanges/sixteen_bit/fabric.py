@@ -7,7 +7,7 @@ asks `wire_format.sixteen_bit` whether to use its own 16-bit form.
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 
-from dsgd_bench.arrays import Array, finish
+from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, fits_float16
 from dsgd_bench.exchanges.sixteen_bit.all_reduce import MessageAllReduce
 from dsgd_bench.fabric.base import CollectiveResource, Fabric
@@ -23,7 +23,8 @@ class SixteenBitFabric(WrappedFabric, CollectiveResource):
     """A fabric that rounds to `dtype`; construction and `close` are collective.
 
     NCCL and the simulator's cost model have a 16-bit all-reduce, which their fabrics
-    offer as ``sixteen_bit_averaging``. MPI has none, so there it consists of messages.
+    offer as ``sixteen_bit_averaging``. MPI has none, so there it consists of messages,
+    unless ``shared_sixteen_bit_averaging`` finds the vector in shared memory.
 
     Attributes
     ----------
@@ -31,29 +32,38 @@ class SixteenBitFabric(WrappedFabric, CollectiveResource):
         The wrapped fabric, for values that must not be rounded.
     format : SixteenBitFormat
         The format, on the device of the model `like`.
+    fuses_steps : bool
+        Whether SGD's step may include the conversions. GPUs have no such kernels, and
+        a simulation that charges for arithmetic may stand for GPUs.
     """
 
     def __init__(self, fabric: Fabric, dtype: str, like: Array) -> None:
         super().__init__(fabric)
         self.exact, self.format = fabric, SixteenBitFormat(dtype, like)
         self._dimension = like.size
+        is_on_host = not (on_gpu(like) or fabric.window_bus(like))
+        self.fuses_steps = is_on_host and fabric.ledger.coded is None
         offer = getattr(fabric, "sixteen_bit_averaging", lambda _: None)
         native: Averaging | None = offer(self.format)
         self._all_reduce = native or MessageAllReduce(fabric, self.format)
+        self._shared: Callable[
+            [SixteenBitFormat, Array], AbstractContextManager[None] | None
+        ] = getattr(fabric, "shared_sixteen_bit_averaging", lambda *_: None)
 
     def average(self, x: Array) -> None:
         """Replace `x` by the rounded mean of the rounded vectors of all ranks."""
-        if isinstance(self._all_reduce, MessageAllReduce):
+        shared = self._shared(self.format, x)
+        if shared is None and isinstance(self._all_reduce, MessageAllReduce):
             self._all_reduce.average(x)
         else:
-            with self._all_reduce(x):
+            with shared or self._all_reduce(x):
                 pass
         self.check_range(x)
         finish(x)
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
         """Act like `average` during a block; the caller must use `check_range`."""
-        return self._all_reduce(x)
+        return self._shared(self.format, x) or self._all_reduce(x)
 
     def check_range(self, x: Array) -> None:
         """Report an overflow if the format is float16, and `x` is not finite in it."""

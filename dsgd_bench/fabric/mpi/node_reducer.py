@@ -9,6 +9,9 @@ once all are DONE with k.
 
 import threading
 from collections import deque
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, cast
 
 from mpi4py import MPI
 
@@ -19,6 +22,10 @@ from dsgd_bench.fabric.mpi import osc_ucx
 from dsgd_bench.fabric.mpi.atomic_words import wait_for_word, wake_waiters
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.node_memory import CACHE_LINE_WORDS, SharedSegment
+
+if TYPE_CHECKING:
+    from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
+    from dsgd_bench.fabric.mpi.sixteen_bit_transfers import SixteenBitTransfers
 
 STARTED, DONE = 0, 1
 
@@ -54,21 +61,26 @@ class NodeReducer:
         # kinds differently.
         self._comm = None if cross_node_comm is None else cross_node_comm.Dup()
         self._started = self._summed = self._done = 0
-        self._waiting: deque[list[Array]] = deque()
-        self._travelling: deque[tuple[list[Array], MPI.Request]] = deque()
+        self._width = node.size  # the most ranks on any node
+        if self._comm is not None:
+            self._width = self._comm.allreduce(node.size, MPI.MAX)
+        self._waiting: deque[tuple[list[Array], SixteenBitFormat | None]] = deque()
+        # each function finishes its all-reduce if it can, and returns whether it has
+        self._travelling: deque[Callable[[], bool]] = deque()
         self._lock, self._has_work = threading.Lock(), threading.Event()
         self._thread: threading.Thread | None = None
         self._error: BaseException | None = None
         self._is_closed = False
 
-    def start(self, parts: list[Array]) -> int:
+    def start(self, parts: list[Array], form: "SixteenBitFormat | None" = None) -> int:
         """Start an all-reduce, and return its number for `wait`.
 
         `parts` holds this rank's part of the slice in each vector of the node, and is
         empty if the rank has none. Every rank must start the same slices in order.
+        With a `form`, the values are rounded to it, and travel in it between nodes.
         """
         self._started += 1
-        self._waiting.append(parts)
+        self._waiting.append((parts, form))
         self._publish(STARTED, self._started)
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, daemon=True)
@@ -113,20 +125,42 @@ class NodeReducer:
         scale = 1 / self.fabric.size
         with self._lock:
             while self._waiting and self._all_reached(STARTED, self._summed + 1):
-                parts = self._waiting.popleft()
+                parts, form = self._waiting.popleft()
                 self._summed += 1
                 if self._comm is not None:
-                    pairwise_sum(parts)
-                    request = self._comm.Iallreduce(MPI.IN_PLACE, parts[0])
-                    self._travelling.append((parts, request))
+                    self._travelling.append(self._send(self._comm, parts, form))
                     continue
-                if parts:
+                if parts and form:
+                    form.allreduce(parts, scale)
+                elif parts:
                     allreduce(parts, scale)
                 self._finish_one()
-            while self._travelling and self._travelling[0][1].Test():
-                broadcast_scaled(self._travelling.popleft()[0], scale)
+            while self._travelling and self._travelling[0]():
+                self._travelling.popleft()
                 self._finish_one()
             return bool(self._waiting or self._travelling)
+
+    def _send(
+        self, comm: MPI.Intracomm, parts: list[Array], form: "SixteenBitFormat | None"
+    ) -> Callable[[], bool]:
+        """Sum `parts`, start the stage between nodes, and return its function."""
+        if form is not None:
+            self._sixteen_bit_transfers.start(parts, form)
+            return self._sixteen_bit_transfers.finish_oldest
+        pairwise_sum(parts)
+        return partial(self._receive, parts, comm.Iallreduce(MPI.IN_PLACE, parts[0]))
+
+    def _receive(self, parts: list[Array], request: MPI.Request) -> bool:
+        if has_arrived := request.Test():
+            broadcast_scaled(parts, 1 / self.fabric.size)
+        return has_arrived
+
+    @cached_property
+    def _sixteen_bit_transfers(self) -> "SixteenBitTransfers":
+        from dsgd_bench.fabric.mpi.sixteen_bit_transfers import SixteenBitTransfers
+
+        comm = cast(MPI.Intracomm, self._comm)
+        return SixteenBitTransfers(comm, self.fabric.size, self._width)
 
     def _finish_one(self) -> None:
         self._done += 1
@@ -160,13 +194,20 @@ class NodeReducer:
 class SharedAllReduce:
     """One all-reduce of `nbytes`, which runs during a ``with`` block."""
 
-    def __init__(self, reducer: NodeReducer, parts: list[Array], nbytes: int) -> None:
+    def __init__(
+        self,
+        reducer: NodeReducer,
+        parts: list[Array],
+        nbytes: int,
+        form: "SixteenBitFormat | None" = None,
+    ) -> None:
+        self._format = form
         self._reducer, self._parts, self._nbytes = reducer, parts, nbytes
 
     def __enter__(self) -> None:
         fabric = self._reducer.fabric
         entered = fabric.now()
-        self._number = self._reducer.start(self._parts)
+        self._number = self._reducer.start(self._parts, self._format)
         fabric.ledger.training.transfer += fabric.now() - entered
 
     def __exit__(self, *_: object) -> None:

@@ -16,7 +16,7 @@ The two kinds are never mixed, because they are not atomic with respect to each 
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 import numpy as np
 from mpi4py import MPI
@@ -42,6 +42,9 @@ from dsgd_bench.fabric.mpi.window import (
 )
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.host import shared_memory
+
+if TYPE_CHECKING:
+    from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 
 HostTransportSetting = Literal["auto", "shared", "mpi"]
 
@@ -257,6 +260,15 @@ class SharedMemoryFabric(WrappedFabric):
             if (parts := vector.own_parts_of(x)) is not None:
                 return SharedAllReduce(self._reducer, parts, x.nbytes)
         return self._fabric.averaging(x)
+
+    def shared_sixteen_bit_averaging(
+        self, form: "SixteenBitFormat", x: Array
+    ) -> AbstractContextManager[None] | None:
+        """Return `averaging` in 16 bits, or None if `x` is not in shared memory."""
+        for vector in self._vectors.values():
+            if (parts := vector.own_parts_of(x)) is not None:
+                return SharedAllReduce(self._reducer, parts, 2 * x.size, form)
+        return None
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
         """Create a window with a zero vector of `length` on this rank; collective."""

@@ -13,6 +13,7 @@ from mpi4py import MPI
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.exchanges.pairwise.replicas import Replicas
+from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi import job_cache, node_memory, shared_memory_fabric
 from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric
@@ -52,6 +53,33 @@ def test_no_torn_reads_in_shared_memory(world: Ranks) -> None:
     assert [torn for torn, _ in result] == [0] * len(result)
     total = sum(value for _, value in result)  # conserved
     assert total == pytest.approx(len(result) * (len(result) + 1) / 2, rel=1e-12)
+
+
+@pytest.mark.parametrize("dtype", ["bfloat16", "float16"])
+@pytest.mark.parametrize("ranks_per_node", [1, 2, 64])
+def test_sixteen_bit_average_in_shared_memory(ranks_per_node: int, dtype: str) -> None:
+    """The values are so large that a sum of two would overflow in float16."""
+    values = np.linspace(40_000, 50_000, 200_003, dtype=np.float32)
+
+    def work(fabric: Any) -> Array:
+        mpi = getattr(fabric, "_fabric", fabric)
+        node = mpi.comm.Split(mpi.rank // ranks_per_node, mpi.rank)
+        nodes = SharedMemoryFabric(mpi, node, HostTransport("shared", "for this test"))
+        with SixteenBitFabric(nodes, dtype, values) as wire:
+            x = wire.zeros_like(values)
+            x[:] = values / (1 + mpi.rank / 4)
+            with wire.averaging(x[:1]), wire.averaging(x[1:99]):
+                wire.average(x[99:])
+            result = x.copy()
+        assert mpi.ledger.traffic.bytes_out == 2 * values.size
+        nodes.close()
+        return result
+
+    size = MPI.COMM_WORLD.size
+    first, *others = MpiRanks().together(size, work)
+    expected = values * np.mean(1 / (1 + np.arange(size) / 4))
+    np.testing.assert_allclose(first, expected, rtol=3 * 2**-8)
+    assert all(np.array_equal(first, other) for other in others)
 
 
 def test_average_across_several_nodes() -> None:
