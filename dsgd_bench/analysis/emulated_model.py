@@ -4,6 +4,9 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
+NOTABLE_ARITHMETIC_FRACTION = 0.15
+"""Share of a step from which arithmetic on the host can change the ranking."""
+
 
 class EmulatedModel(NamedTuple):
     """The conditions of a run with ``compute.parameters``.
@@ -25,8 +28,6 @@ class EmulatedModel(NamedTuple):
     arithmetic_fraction : float
         Fraction of the workers' time in which CPUs processed the vectors, beyond the
         emulated gradient time. It is 0 on GPUs and in a simulation.
-    arithmetic_dominates : bool
-        Whether that took longer than the gradients, and longer than the network.
     """
 
     parameters: int
@@ -36,7 +37,11 @@ class EmulatedModel(NamedTuple):
     is_throttled: bool
     hosts: int
     arithmetic_fraction: float
-    arithmetic_dominates: bool
+
+    @property
+    def has_notable_arithmetic(self) -> bool:
+        """Whether the answer warns of `arithmetic_fraction`."""
+        return self.arithmetic_fraction >= NOTABLE_ARITHMETIC_FRACTION
 
 
 def find_emulated_model(run: RunMetrics) -> EmulatedModel | None:
@@ -58,7 +63,7 @@ def find_emulated_model(run: RunMetrics) -> EmulatedModel | None:
         arithmetic = seconds.get("update", 0.0) + compute - emulated
         has_slow_links = limit or settings.get("slowdown.links.seconds")
         if run.trial.nodes == 1 and not has_slow_links:  # the CPUs copy and add
-            arithmetic, network = arithmetic + network, 0.0
+            arithmetic += network
     return EmulatedModel(
         parameters=parameters,
         gradient_seconds=gradient_seconds,
@@ -67,5 +72,4 @@ def find_emulated_model(run: RunMetrics) -> EmulatedModel | None:
         is_throttled=is_throttled,
         hosts=run.trial.nodes,
         arithmetic_fraction=arithmetic / (sum(seconds.values()) or 1.0),
-        arithmetic_dominates=arithmetic > max(emulated, network),
     )

@@ -186,10 +186,9 @@ def _describe_ballast(models: Sequence[EmulatedModel]) -> str:
         f"Large messages pad a small model to {join_names(list(sizes), 'or')}"
         f" parameters{network}."
     )
-    if shares := [x.arithmetic_fraction for x in models if x.arithmetic_dominates]:
+    if shares := [x.arithmetic_fraction for x in models if x.has_notable_arithmetic]:
         text += (
-            f" Arithmetic on the host dominates the steps of"
-            f" {pluralize(len(shares), 'cell')}, with up to"
-            f" {format_percent(max(shares))} % of the time."
+            f" Arithmetic on the host takes up to {format_percent(max(shares))} % of a"
+            f" step in {pluralize(len(shares), 'cell')}, which may change the order."
         )
     return text

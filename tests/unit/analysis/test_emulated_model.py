@@ -10,15 +10,15 @@ from tests.support.runs.regression_runs import config_runs
 
 
 @pytest.mark.parametrize(
-    ("nodes", "settings", "fraction", "dominates"),
+    ("nodes", "settings", "fraction", "warns"),
     [
         (1, {}, 0.8, True),
-        (2, {}, 0.3, False),
-        (1, {"slowdown.links.bandwidth": 1e9}, 0.3, False),
+        (2, {}, 0.3, True),
+        (1, {"slowdown.links.bandwidth": 1e9}, 0.3, True),
         (1, {"compute.device": "cuda"}, 0.0, False),
     ],
 )
-def test_copies_within_a_host_count_as_arithmetic(nodes, settings, fraction, dominates):
+def test_copies_within_a_host_count_as_arithmetic(nodes, settings, fraction, warns):
     run = config_runs()[0]
     assert find_emulated_model(run) is None
     factors = {"compute.parameters": 10**6, "compute.seconds": 0.1} | settings
@@ -27,4 +27,15 @@ def test_copies_within_a_host_count_as_arithmetic(nodes, settings, fraction, dom
     times = TimingMetrics(seconds=seconds, steps_per_rank=(10, 10))
     model = find_emulated_model(replace(run, fabric="mpi", trial=trial, times=times))
     assert model.arithmetic_fraction == pytest.approx(fraction)
-    assert model.arithmetic_dominates == dominates
+    assert model.has_notable_arithmetic == warns
+
+
+@pytest.mark.parametrize(("update", "warns"), [(1.4, False), (1.6, True)])
+def test_warns_from_15_percent_of_a_step(update, warns):
+    run = config_runs()[0]
+    factors = {"compute.parameters": 10**6, "compute.seconds": 0.4}
+    seconds = {"compute": 8.0, "update": update, "transfer": 2.0 - update}
+    trial = replace(run.trial, factors=factors, nodes=2)
+    times = TimingMetrics(seconds=seconds, steps_per_rank=(10, 10))
+    model = find_emulated_model(replace(run, fabric="mpi", trial=trial, times=times))
+    assert model.has_notable_arithmetic == warns
