@@ -1,9 +1,11 @@
 """The optimizer's step, fused with the arithmetic of a gossip exchange."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol, runtime_checkable
 
 from dsgd_bench.arrays import Array, SgdRule, finish
-from dsgd_bench.arrays.gossip_step import gossip_step
+from dsgd_bench.arrays.gossip_step import SgdStep, gossip_step
 from dsgd_bench.arrays.updates import ScratchPair
 from dsgd_bench.arrays.vectors import GossipRule
 from dsgd_bench.fabric.base import Fabric
@@ -48,3 +50,10 @@ class FusedUpdate:
                 vectors, u, arrived, GossipRule(rule, weight, kept), self._scratch
             )
             finish(vectors[0])
+
+    @contextmanager
+    def stepping(self, x: Array, g: Array, more_streams: int = 0) -> Iterator[SgdStep]:
+        """Time a block that takes the yielded step with another fused kernel."""
+        u, rule = self._optimizer.velocity, self._optimizer.sgd_rule
+        with self._ledger.streaming(PLAIN_STREAMS + 2 * (u is not None) + more_streams):
+            yield SgdStep(x, g, u, rule, self._scratch)

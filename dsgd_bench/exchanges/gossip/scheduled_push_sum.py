@@ -4,7 +4,7 @@ Messages are added where they arrive, in a `ScheduledInbox`. With tau = 1 and on
 per step, the half that a worker keeps equals the half that it sends, so the numerator
 itself is the message. A step with SGD is then one `FusedUpdate`. It writes the
 numerator, so it follows the end of the previous send. A 16-bit message differs from
-the half that is kept, so it needs a send buffer and separate passes.
+the half that is kept, so it needs a send buffer, and on a GPU separate passes.
 """
 
 from collections.abc import Sequence
@@ -17,7 +17,11 @@ from dsgd_bench.exchanges.gossip.overlapped_push_sum import (
     SLOTS_PER_EDGE,
     OverlappedPushSum,
 )
-from dsgd_bench.exchanges.gossip.push_sum import PushSumPhase, push_sum_phases
+from dsgd_bench.exchanges.gossip.push_sum import (
+    ExactShares,
+    PushSumPhase,
+    push_sum_phases,
+)
 from dsgd_bench.exchanges.gossip.scheduled_inbox import (
     Message,
     ScheduledInbox,
@@ -56,7 +60,9 @@ class ScheduledPushSum(OverlappedPushSum):
         state: CheckpointState,
         fused: FusedUpdate | None,
     ) -> None:
-        self._fused = None if sixteen_bit(fabric) else fused
+        wire = sixteen_bit(fabric)
+        self._is_rounded = wire is not None
+        self._fused = fused if wire is None or wire.fuses_steps else None
         self._is_one_peer = tau == 1
         super().__init__(fabric, z, graph, tau=tau, weights=weights, state=state)
 
@@ -64,9 +70,10 @@ class ScheduledPushSum(OverlappedPushSum):
         self._is_one_peer &= all(
             phase.is_even and len(phase.sources) == 1 for phase in self._cycle
         )
-        if not self._is_one_peer:
+        sends_half = all(len(phase.targets) == 1 for phase in self._cycle)
+        if not self._is_one_peer or (self._is_rounded and not sends_half):
             self._fused = None
-        return () if self._fused else self._cycle
+        return () if self._fused and not self._is_rounded else self._cycle
 
     def _open_inbox(self, graph: Graph, first_steps: Sequence[int]) -> ScheduledInbox:
         like = self._sum.packet[: self._shares.message_length]
@@ -109,10 +116,15 @@ class ScheduledPushSum(OverlappedPushSum):
             w += packet[-1:]
         self._ledger.weight = weight = self._sum.w
         w *= phase.kept
-        arrived = None if packet is None else packet[:-1]
         divisor = weight if self._weights else 1.0
-        fused((self.x, g, self._z), arrived, divisor, phase.kept)
-        return [(self._sum.packet, target) for target in phase.targets]
+        if isinstance(self._shares, ExactShares):
+            sent, arrived = self._sum.packet, None if packet is None else packet[:-1]
+            fused((self.x, g, self._z), arrived, divisor, phase.kept)
+        else:
+            sent = self._packets[0]
+            with fused.stepping(self.x, g, more_streams=1) as step:
+                self._shares.step_and_halve(step, packet, sent, self._z, divisor)
+        return [(sent, target) for target in phase.targets]
 
     def _await_sending(self) -> None:
         """Wait until the last share is sent, which needs no action of this rank."""
@@ -130,7 +142,7 @@ class ScheduledPushSum(OverlappedPushSum):
             tries = self._pause(tries)
 
     def _split(self, phase: PushSumPhase) -> Shares:
-        if self._fused is None:
+        if self._fused is None or self._is_rounded:
             return super()._split(phase)
         local = self._sum.packet
         with self._ledger.copying:

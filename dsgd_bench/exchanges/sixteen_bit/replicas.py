@@ -14,6 +14,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, blocks
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
+from dsgd_bench.arrays.sixteen_bit_steps import published_step
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise.replicas import (
     RemoteBlock,
@@ -62,16 +63,21 @@ class SixteenBitReplicas(Replicas):
         return window
 
     def _apply_locked(self, g: Array, out: Array) -> None:
-        with self._fabric.converting(out, 2):
-            self._take_changes()
-        self._update(out, g)
-        with self._fabric.converting(out, 1):
-            self._link.encode(out, self._local.view(np.uint8))
+        published = self._local.view(np.uint8)
+        if self._fused is not None and self._fabric.fuses_steps:
+            with self._fused.stepping(out, g) as step:
+                published_step(self._format, step, published)
+                self._fabric.check_range(out)
+        else:
+            with self._fabric.converting(out, 2):
+                self._take_changes()
+            self._update(out, g)
+            with self._fabric.converting(out, 1):
+                self._link.encode(out, published)
         self._count_update()
 
     def _take_changes(self) -> None:
-        self._link.keep_error(self._x)
-        self._link.add(self._local.view(np.uint8), self._x)
+        self._link.replace_rounded(self._x, self._local.view(np.uint8))
 
     @np.errstate(all="ignore")  # divergence shows in the loss
     def _average_models(self, neighbor: int, mapped: Array | None) -> float:

@@ -10,8 +10,10 @@ from collections.abc import Sequence
 import numpy as np
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.gossip_step import SgdStep
 from dsgd_bench.arrays.host_codecs import Bytes
 from dsgd_bench.arrays.sixteen_bit import byte_range, pieces
+from dsgd_bench.arrays.sixteen_bit_steps import PushedShare, push_step
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 
 
@@ -36,19 +38,38 @@ class SixteenBitShares:
     ) -> None:
         """Move each share of `sends` into its message."""
         x, w = self._x, self._w
-        outgoing = list(zip(sends, map(self._view_numerator, messages), strict=True))
         with self._fabric.converting(x, 2 * len(sends)):
             self._fabric.check_range(x)
-            for part in pieces(x):
-                block, position = x[part], byte_range(part)
-                # All shares are fractions of the block before any subtraction.
-                for (share, _), encoded in outgoing:
-                    self._format.encode(block * share, encoded[position])
-                for (_, targets), encoded in outgoing:
-                    self._format.add(encoded[position], -float(len(targets)), block)
+            self._split_numerator(sends, messages)
             for (share, _), message in zip(sends, messages, strict=True):
                 np.multiply(w, share, out=message[-1:])
             w *= kept
+
+    def _split_numerator(
+        self, sends: Sequence[tuple[float, Sequence[int]]], messages: Sequence[Array]
+    ) -> None:
+        outgoing = list(zip(sends, map(self._view_numerator, messages), strict=True))
+        if len(outgoing) == 1:
+            (share, targets), encoded = outgoing[0]
+            self._format.extract(self._x, encoded, share, float(len(targets)))
+            return
+        for part in pieces(self._x):
+            block, position = self._x[part], byte_range(part)
+            # All shares are fractions of the block before any subtraction.
+            for (share, _), encoded in outgoing:
+                self._format.encode(block * share, encoded[position])
+            for (_, targets), encoded in outgoing:
+                self._format.add(encoded[position], -float(len(targets)), block)
+
+    def step_and_halve(
+        self, step: SgdStep, arrived: Array | None, sent: Array, z: Array, weight: float
+    ) -> None:
+        """Run `push_step` on two messages; the caller has halved the weight."""
+        numerator = None if arrived is None else self._view_numerator(arrived)
+        share = PushedShare(numerator, self._view_numerator(sent), weight, 0.5)
+        push_step(self._format, step, share, z)
+        self._fabric.check_range(z)
+        sent[-1:] = self._w
 
     def add(self, message: Array) -> None:
         """Add a received share to the numerator and the weight."""

@@ -31,8 +31,7 @@ class SixteenBitSumSlots(SumSlots):
         self.window, self.total = self._link.create_window(), np.zeros_like(x)
 
     def publish(self) -> None:
-        self._link.encode(self.total, self.window.memory.view(np.uint8))
-        self._link.keep_error(self.total)
+        self._link.extract(self.total, self.window.memory.view(np.uint8))
         finish(self.total)
 
     @np.errstate(all="ignore")

@@ -41,6 +41,7 @@ from dsgd_bench.tools.bench.output import (
     format_table,
     spread_columns,
 )
+from dsgd_bench.tools.bench.widths import benchmark_widths, parse_fitting_parameters
 from dsgd_bench.trial.budget import Budget
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.worker import TrialWorker, run_steps
@@ -65,10 +66,20 @@ a training loop that calls MPI directly."""
 class StepOptions(BenchmarkOptions):
     """Options of ``dsgd-bench bench steps``; see `BenchmarkOptions`."""
 
+    sixteen_bit_parameters: int | None = None
+
     @classmethod
     def from_argv(cls, argv: Sequence[str]) -> Self:
         """Parse the command-line arguments, exiting if they are invalid."""
         parser = cls._make_parser("steps", DESCRIPTION, example="-i 20 -z 90,99")
+        parser.add_argument(
+            "--sixteen-bits",
+            dest="sixteen_bit_parameters",
+            type=parse_fitting_parameters,
+            metavar="PARAMETERS",
+            help="instead compare the CPU time of steps in bfloat16 and float32, for a "
+            "model of this size; an iteration takes 8 steps (default: off)",
+        )
         return cls(**vars(parser.parse_args(argv)), argv=tuple(argv))
 
 
@@ -111,6 +122,9 @@ def benchmark_steps(fabric: "MpiFabric", options: StepOptions) -> None:
             f"the benchmark 'steps' runs on 2 ranks, not {fabric.size}: start it as "
             "`dsgd-bench bench steps`"
         )
+    if options.sixteen_bit_parameters is not None:
+        benchmark_widths(fabric, options.sixteen_bit_parameters, options)
+        return
     problem = problems.make(SOFTMAX, seed=0)
     node = create_host_fabric(fabric, "auto", problem.initial().nbytes)
     setup = {

@@ -142,6 +142,18 @@ def test_steps_prints_a_row_per_exchange(pair, capsys):
     assert lines[-1] == "dsgd-bench bench steps -i 3 -x 1"
 
 
+def test_steps_compares_both_widths_of_five_forms_on_two_transports(pair, capsys):
+    if pair is None:
+        return
+    argv = ["--sixteen-bits", "20000", "-i", "1", "-x", "0"]
+    benchmark_steps(pair, StepOptions.from_argv(argv))
+    lines = capsys.readouterr().out.splitlines()
+    rows = [line.split()[2:] for line in lines if line.split()[1] in ("shared", "mpi")]
+    assert len(rows) == (10 if pair.rank == 0 else 0)
+    for exact, rounded, ratio in rows:
+        assert float(ratio) == pytest.approx(float(rounded) / float(exact), 0.02, 0.01)
+
+
 def test_average_requires_two_ranks():
     alone = MpiFabric(MPI.COMM_SELF)
     with pytest.raises(ConfigError, match="runs on 2 ranks, not 1"):
