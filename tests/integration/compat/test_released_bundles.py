@@ -19,7 +19,7 @@ from tests.support.runs.bundle_files import repack
 
 pytestmark = pytest.mark.slow
 
-each_release = pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0"])
+each_release = pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 each_study = pytest.mark.parametrize("name", ["standard", "sweep", "corrected"])
 
 
@@ -43,7 +43,7 @@ def test_a_bundle_passes_until_a_measurement_changes(release, name, tmp_path, ca
     members, path = read_bundle(release, name, tmp_path), tmp_path / "b.tar.gz"
     repack(members, path, sums=members["SHA256SUMS"])
     assert dispatch.main(["verify", str(path)]) == 0
-    if name == "standard":  # the guess of its critical batch has risen
+    if name == "standard" and release != "0.9.0":  # which raised the critical batch
         assert "\nchanged: " in capsys.readouterr().out
 
     edit_table(members, "samples_per_second [1/s]", "12345")
