@@ -4,6 +4,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs, split_by_condition
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
@@ -12,7 +13,6 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
-from dsgd_bench.report import read_report
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace.trials import TrialLocator
 
@@ -23,7 +23,7 @@ def read_runs(study: Study, folder: Path) -> list[RunMetrics]:
     own = Viewpoint(frozenset(map(trial_id, study.trials)))
     return [
         row
-        for reported in read_report(folder, viewpoint=own).studies
+        for reported in report.read_report(folder, viewpoint=own).studies
         if reported.folder == folder and reported.simulated == simulated
         for row in reported.selected.rows
     ]

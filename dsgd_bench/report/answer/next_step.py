@@ -99,10 +99,11 @@ def _advise_on_significance(headline: Column, columns: Sequence[Column]) -> str:
             return (
                 f"To test the leads on {NEW_SEEDS} new seeds, run again with --confirm"
             )
-    if any(row.trial.is_all_reduce for row in headline.verdict.leaders):
-        return ""
-    lead = headline.verdict.lead
-    return "" if lead and lead.significant else _advise_on_repeats(headline, columns)
+    lead, leaders = headline.verdict.lead, headline.verdict.leaders
+    is_settled = (
+        lead.significant if lead else any(x.trial.is_all_reduce for x in leaders)
+    )
+    return "" if is_settled else _advise_on_repeats(headline, columns)
 
 
 def _advise_on_repeats(headline: Column, columns: Sequence[Column]) -> str:

@@ -150,9 +150,12 @@ def describe_setup(columns: Sequence[Column]) -> str:
         targets = [f"training {x}" if x.startswith("loss") else x for x in targets]
         parts[0] += f" to {join_names(targets, 'or')}"
         tuned = {bool(row.group.tuning) for row in rows}
-        parts.append(
-            "tuned" if all(tuned) else "partly tuned" if any(tuned) else "untuned"
-        )
+        if any(tuned):
+            parts.append("tuned" if all(tuned) else "partly tuned")
+        elif all(row.has_pilot_rate for row in rows):
+            parts.append("at the pilot's learning rates")
+        else:
+            parts.append("untuned")
         epochs = [row.group.median(lambda run: run.target.epochs) for row in rows]
         if not any(tuned) and any(epochs):
             passes = format_range([format_number(count) for count in epochs if count])

@@ -90,7 +90,7 @@ const unclipped = (element) => {
 const winners = () => [...page.querySelectorAll(".times td.fastest")].map(
   (cell) => [unclipped(cell.parentElement.cells[0]), cell.textContent]);
 const leaders = () => [...page.querySelectorAll(
-  "tr[data-badge=fastest], tr[data-badge=tied]"
+  "tr[data-badge=fastest], tr[data-badge=tied], tr[data-badge=close]"
 )].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
 """
 
@@ -301,7 +301,7 @@ def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width)
     assert len(leaders) >= len(FACTORS)
     assert all(name and time for name, time in leaders)
     name, time = leaders[0]
-    marked = [float(x.rstrip("*")) for row, x in winners if row == name_label(name)]
+    marked = [float(x.rstrip("*?")) for row, x in winners if row == name_label(name)]
     assert pytest.approx(float(time.split()[0]), abs=0.006) in marked
     assert tops == sorted(tops)
     assert tops[0] < 200

@@ -48,7 +48,7 @@ def run_sequentially(monkeypatch):
     selected = SimpleNamespace(rows=rows)
     studies = [SimpleNamespace(folder=FOLDER, simulated=False, selected=selected)]
     monkeypatch.setattr(
-        report, "read_report", lambda _: SimpleNamespace(studies=studies)
+        report, "read_report", lambda *_, **__: SimpleNamespace(studies=studies)
     )
     monkeypatch.setattr(sequential_testing.printing, "print_stderr", lambda _: None)
     monkeypatch.setattr(
