@@ -13,6 +13,7 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.gpu_path import has_nccl
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, start_time
+from dsgd_bench.analysis.sweep_versions import read_version
 from dsgd_bench.config import shipped
 from dsgd_bench.host.environment import selects_libfabric
 from dsgd_bench.io.phrases import pluralize
@@ -160,7 +161,7 @@ def _is_sweep_of_0_8(run: RunMetrics) -> bool:
 def _is_sweep_of_0_9(run: RunMetrics) -> bool:
     # Only the shipped searches choose a budget.
     has_shipped_search = "budget.epochs" in run.trial.searched_keys
-    return has_shipped_search and not run.trial.factors.get("protocol")
+    return has_shipped_search and not read_version(run)
 
 
 CORRECTIONS = (
@@ -193,7 +194,7 @@ CORRECTIONS = (
         "the sweep of 0.9.0 overstates the leads of gossip, because its target is"
         " within the noise of the loss and its searches omit Nesterov momentum",
         _is_sweep_of_0_9,
-        repaired_in=3,
+        repaired_in=None,
         remedy=NEW_SWEEP,
     ),
     Correction(

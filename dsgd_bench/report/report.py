@@ -20,6 +20,7 @@ from dsgd_bench.analysis.standard.hours.critical_batch import (
     with_critical_batch,
 )
 from dsgd_bench.analysis.standard.hours.prediction import has_hours
+from dsgd_bench.analysis.sweep_versions import describe_mixture
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.errors import TraceError
@@ -468,6 +469,8 @@ def _analyze(collected: CollectedTrials) -> StudyReport:
         f"The answer leaves out {others} with earlier settings. Run those settings"
         " again to return to them, or compare values in one command with --set KEY=A,B."
     )
+    if mixture := describe_mixture(study.rows):
+        text = f"The answer leaves out {others} with earlier settings: {mixture}."
     warnings = (*selected.warnings, ReportWarning("left-out", text))
     return replace(study, selection=replace(selected, warnings=warnings))
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from dsgd_bench.analysis import corrections, legacy_runs
+from dsgd_bench.analysis import corrections, legacy_runs, sweep_versions
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
@@ -181,6 +181,7 @@ class RunComparison:
                     f"is compared for: {self._list_configs(affected)}."
                 )
             yield warnings.LEGACY_REMEDY
+        yield from sweep_versions.list_mixtures([*self.before.rows, *self.after.rows])
         yield from self._exclusion_messages(
             self.before, [x.before for x in self.changes], self.after
         )
@@ -304,6 +305,13 @@ def _no_overlap_message(before: RunSet, after: RunSet) -> str:
     for runs in (before, after):
         if not runs.rows:
             return f"{runs.name} has no valid finished run: there is nothing to compare"
+    old, new = (set(map(sweep_versions.read_version, x.rows)) for x in (before, after))
+    if old.isdisjoint(new):
+        mixture = sweep_versions.describe_mixture([*before.rows, *after.rows])
+        return (
+            f"{before.name} and {after.name} have no configuration in common, because "
+            f"{mixture}: measure a new baseline"
+        )
     groups = [list(group_by_config(runs.rows).values()) for runs in (before, after)]
     return (
         f"{before.name} and {after.name} have no configuration in common: in the most "

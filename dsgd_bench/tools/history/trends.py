@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from dsgd_bench.analysis import corrections, labels, legacy_runs
+from dsgd_bench.analysis import corrections, labels, legacy_runs, sweep_versions
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import (
@@ -203,6 +203,7 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
     notes = [f"Warning: {text}" for text in corrections.check_known_faults(runs)]
     if any(corrections.spans_repair(entry.change) for entry in entries):
         notes.append(corrections.NOT_COMPARABLE_NOTE)
+    notes += sweep_versions.list_mixtures(runs)
     shown = (
         entry
         for history in histories

@@ -1,0 +1,84 @@
+"""Results of earlier sweeps say what is wrong with them, and never join new ones."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.analysis.sweep_versions import read_version
+from dsgd_bench.cli import dispatch
+from dsgd_bench.report import read_report
+from dsgd_bench.tools.history import archive, run_set, trends
+from tests.integration.compat.released_data import unpack
+from tests.integration.compat.searched_sweep import RESNET
+
+pytestmark = [pytest.mark.slow, pytest.mark.ci]
+
+ONE_CELL = [
+    *RESNET.split(),
+    *("study.ranks=2", "slowdown.kind=none"),
+    *("algorithm.kind=adpsgd", "forms.accumulation=[4]"),
+]
+MIXTURE = "version 2 of the sweep's protocol"
+OLD, NEW = Path("sized/sweep"), Path("new/sweep")
+
+
+def simulate(name, results):
+    return db.simulate(db.read_study(name, ONE_CELL), results=results, progress=False)
+
+
+def list_faults(study):
+    return [warning.text for warning in study.warnings if warning.kind == "known-fault"]
+
+
+@pytest.fixture(scope="module")
+def both_versions(tmp_path_factory):
+    home = unpack("sweep-0.9.0", tmp_path_factory.mktemp("sweeps"))
+    simulate("sweep", home / NEW.parent)
+    return home
+
+
+@pytest.fixture(autouse=True)
+def own_copy(both_versions, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(both_versions, tmp_path / "copy"))
+
+
+def test_only_earlier_sweeps_and_their_copies_get_a_warning(tmp_path):
+    first = unpack("sweep-0.8.0", tmp_path / "first") / "results/sweep"
+    simulate("copy.toml", "again")
+    for folder, release in (first, "0.8.0"), (OLD, "0.9.0"), (Path("again"), "0.9.0"):
+        faults = list_faults(*read_report(folder).studies)
+        assert sum(f"the sweep of {release} overstates" in x for x in faults) == 1
+    assert not list_faults(*read_report(NEW).studies)
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+def test_a_folder_answers_for_one_version(has_record):
+    if not has_record:
+        (OLD / "commands.json").unlink()
+    for trace in NEW.glob("*/trace.h5"):
+        shutil.move(trace.parent, OLD)
+    simulate("sweep", OLD.parent)
+    (study,) = read_report(OLD).studies
+    assert set(map(read_version, study.selected.rows)) == {2}
+    assert study.left_out == 16
+    assert MIXTURE in study.selected.warnings[-1].text
+    assert not list_faults(study.selected)
+
+
+def test_compare_refuses_two_versions(capsys):
+    assert dispatch.main(["compare", str(OLD), str(NEW)]) == 2
+    assert MIXTURE in capsys.readouterr().err
+
+
+def test_an_archive_keeps_the_versions_apart(capsys):
+    path = Path("archive.db")
+    for folder in OLD, NEW:
+        archive.add_runs(path, run_set.read_runs(folder))
+    runs = archive.read_archive(path)
+    histories = trends.select_histories(runs)
+    assert [len(history.entries) for history in histories] == [1] * len(runs.rows)
+    for command in ["history", "adpsgd-shared"], ["compare", str(path), str(NEW)]:
+        assert dispatch.main(command) == 0
+        assert MIXTURE in capsys.readouterr().out
