@@ -44,6 +44,7 @@ compressing algorithms.
 """
 
 NAME_TABLES = {
+    "analysis/corrections.py",
     "compat/released_settings.py",
     "pytorch/elastic/restarts.py",
     "config/standard/benchmark_forms.py",
@@ -53,8 +54,8 @@ NAME_TABLES = {
     "tools/papers/convergence_runs.py",
     "tools/sample_factors/published_gossip.py",
 }
-"""Files that list built-in algorithms: the core ones, those with known settings,
-forms or searches, or those whose state is known to survive an elastic restart."""
+"""Files that list built-in algorithms: the core ones, those with known faults,
+settings, forms or searches, or those whose state survives an elastic restart."""
 
 
 @pytest.mark.slow
