@@ -63,6 +63,11 @@ class Column:
         return self.condition
 
     @property
+    def short_phrase(self) -> str:
+        """The `phrase` without the throttling, for a second mention."""
+        return self.settings if self.slowdown == THROTTLED else self.condition
+
+    @property
     def full_phrase(self) -> str:
         """The `phrase`, with the mean of random delays or the throttled bandwidth."""
         if self.slowdown == THROTTLED:

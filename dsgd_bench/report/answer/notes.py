@@ -8,8 +8,8 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.io.phrases import join_names, pluralize
-from dsgd_bench.report.answer.grid import THROTTLED, Column
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.lead import join_algorithms
 from dsgd_bench.report.answer.verdict_reason import (
     MIN_RATIO,
@@ -61,9 +61,9 @@ def explain_stated(stated: Sequence[Column], columns: Sequence[Column]) -> str:
     sentences = []
     for column in explained:
         is_size_known = column.size == stated[0].size and column.condition
-        phrase = column.settings if column.slowdown == THROTTLED else column.phrase
-        place = f"With {phrase}" if is_size_known else column.place
-        reason = _explain_lead(column, is_first=column is stated[0])
+        place = f"With {column.short_phrase}" if is_size_known else column.place
+        is_first = column is explained[0] or not explained[0].verdict.factors
+        reason = _explain_lead(column, is_first=is_first)
         sentences.append(f"{place}, {reason or list_causes(column)[0]}.")
     return " ".join(sentences)
 
@@ -79,6 +79,8 @@ def _explain_lead(column: Column, *, is_first: bool) -> str:
         f"{winner.name} has {throughput:.2f} times the throughput, for"
         f" {samples:.2f} times the samples"
     )
+    if not is_first:
+        text = f"the factors are {throughput:.2f} and {samples:.2f}"
     if throughput < MIN_RATIO:
         return text
     is_thin = verdict.close_lead or not (lead.significant or verdict.tuned)
@@ -121,7 +123,7 @@ def describe_forms(column: Column, rows: Sequence[ConfigSummary]) -> str:
         name = name_kind(trial.algorithm) if is_form else config.name
         if details or name not in config.name:
             forms.append(f"{name} ({', '.join(details)})" if details else name)
-    place = f"With {column.phrase}" if column.condition else column.place
+    place = f"With {column.short_phrase}" if column.condition else column.place
     return f"{place}: {join_names(forms)}." if forms else ""
 
 
@@ -191,7 +193,7 @@ def _describe_ballast(models: Sequence[EmulatedModel]) -> str:
     )
     if shares := [x.arithmetic_fraction for x in models if x.has_notable_arithmetic]:
         text += (
-            f" Arithmetic on the host takes up to {format_percent(max(shares))} % of a"
-            f" step in {pluralize(len(shares), 'cell')}, which may change the order."
+            f" Host arithmetic (up to {format_percent(max(shares))} % of a"
+            " step) may change the order."
         )
     return text

@@ -124,7 +124,9 @@ def _abbreviate(table: ReportTable) -> ReportTable:
     for column in table.columns:
         heading = column.unit.replace(" times", TIMES).replace("one rank", "1 rank")
         columns.append(replace(column, unit=heading))
-    cells, baseline = list(table.cells), name_kind(REFERENCE)
+    cells, baseline = [], name_kind(REFERENCE)
+    for name, *times in table.cells:
+        cells.append((name, *(x.replace(f"{BOUND_MARK} ", BOUND_MARK) for x in times)))
     for index, (name, *times) in enumerate(cells[1:], 1):
         if cells[0][0] != baseline or baseline not in name:
             break

@@ -17,7 +17,7 @@ from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup, split
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.analysis.ties import Closeness, find_closeness
+from dsgd_bench.analysis.ties import Closeness, Tie, find_closeness
 from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer.unresolved import UnresolvedRival, find_unresolved
@@ -80,6 +80,8 @@ class Verdict:
         The `rows` that are measured to be as fast as the winner; see `analysis.ties`.
     doubts : tuple of str
         Reasons not to rely on the result, worded alike for all conditions.
+    tie : Tie or None
+        For programs of 0.9.0; None unless a row is `tied`.
     close : tuple of ConfigSummary
         The other `rows` whose order with the winner is not decided.
     closeness : Closeness or None
@@ -102,6 +104,7 @@ class Verdict:
     certainty: Certainty = Certainty.NO_WINNER
     tied: tuple[ConfigSummary, ...] = ()
     doubts: tuple[str, ...] = ()
+    tie: Tie | None = field(default=None, kw_only=True)
     close: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
     closeness: Closeness | None = field(default=None, kw_only=True)
     close_lead: Lead | None = field(default=None, kw_only=True)
@@ -420,6 +423,7 @@ def _decide_condition(
         winner,
         certainty,
         tuple(tied),
+        tie=Tie.SEARCH if tied else None,
         close=tuple(lead.over for lead, _ in close),
         undecided=undecided,
         has_confirmation=confirmed is not None,

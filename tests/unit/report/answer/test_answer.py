@@ -317,6 +317,7 @@ def test_a_lead_at_the_pilots_rates_is_confirmed_before_any_tuning(source):
     )
     assert note(overview, "Next").endswith("--confirm")
     assert ("--tune" in note(overview, "Next")) == (source == "written")
+    assert ("untuned" in note(overview, "Set-up")) == (source == "written")
 
 
 def test_the_two_factors_give_the_speedup():
@@ -350,11 +351,17 @@ def test_the_default_answer_has_at_most_30_lines():
             return None
         gains = is_large or trial.slowdown.kind == "heavy-tailed"
         is_faster = gains and kind.startswith("adpsgd")
-        return (8.0 if is_faster else 12.0 if is_large else 13.0) / trial.ranks
+        seconds = 8.0 if is_faster else 12.0 if is_large else 13.0
+        accumulates = gains and trial.compute.accumulation == 2
+        return seconds * (0.95 if accumulates else 1.0) / trial.ranks
 
     runs = []
-    for run in make_sweep_runs(seconds_of):
-        spans = {"compute": 0.6, "waiting": 0.4 if run.trial.is_all_reduce else 0.0}
+    for run in make_sweep_runs(seconds_of, "large_messages.throttled=true"):
+        spans = {
+            "compute": 0.4,
+            "update": 0.2,
+            "waiting": 0.4 if run.trial.is_all_reduce else 0.0,
+        }
         times = replace(run.times, seconds={**run.times.seconds, **spans})
         origin = structs.replace(run.origin, oversubscribed=True, cores=2)
         runs.append(replace(run, times=times, origin=origin))
