@@ -44,6 +44,7 @@ QUICK = (
     "unit/report/answer",
     "unit/report/figures/key",
     "unit/slowdowns",
+    "unit/study/pilot/test_own_rows.py",
     "unit/study/ranks/test_rank_launcher.py",
     "unit/study/stacked/test_search_table.py",
     "unit/trace/test_reader.py",

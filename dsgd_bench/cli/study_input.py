@@ -111,7 +111,7 @@ def read_named_study(
     if fitted is not study and not environment.launcher_rank():
         printing.print_stderr(f"dsgd-bench: {message_fit.NOTE}")
     study = fitted
-    if resolve.list_for_pilot(study):
+    if resolve.needs_pilot(study):
         from dsgd_bench.cli import command_pilot
 
         study = command_pilot.calibrate(study, arguments, machine)

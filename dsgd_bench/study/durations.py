@@ -69,6 +69,11 @@ def estimate_trial(
         return None
 
 
+def estimate_evaluation(trial: Trial) -> float:
+    """Return the CPU time of one evaluation, for a trial on the CPU."""
+    return _time_problem(_isolate_problem(trial).to_json())[1]
+
+
 def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | None:
     if trial.compute.device != "cpu" or trial.reads_images:
         if trial.network:

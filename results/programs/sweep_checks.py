@@ -1,16 +1,15 @@
-"""Checks of the sweep's settings, in the simulator and on seeds that no search used.
+"""Checks of the sweep's protocol on 8 simulated ranks, with seeds that no search used.
 
-    python results/programs/sweep_checks.py rivals|ties FOLDER
+    python results/programs/sweep_checks.py FOLDER
 
-``rivals`` tries to beat the best all-reduce and the best other algorithm in each
-condition on 8 ranks, and runs backup workers. ``ties`` counts how often a single run
-marks the best row, and a row that is 1.5 times slower.
-
-A time is the epochs to the target, from `stacked_runs`, times the seconds per epoch of
-a short simulation of the trial itself. FOLDER keeps both, so the program resumes.
+It measures the spread between seeds in every cell, the leads in `VARIANTS` of the
+sweep, and other settings of all-reduce. A time is the epochs to the target, from
+stacked runs, times the seconds per epoch of a short simulation of the trial itself.
+FOLDER keeps both, so the program resumes.
 """
 
 import argparse
+import csv
 import json
 import math
 import zlib
@@ -22,11 +21,10 @@ from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
-from stacked_runs import Run, train
+from result_files import DATA, Row, markdown, read_rows
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.ties import SPREAD_FACTOR
 from dsgd_bench.arrays import Array
 from dsgd_bench.config import naming, networks, read_study
 from dsgd_bench.config.cells import protocols
@@ -36,16 +34,46 @@ from dsgd_bench.spec.trial import (
     BudgetSpec,
     ComputeSpec,
     MeasureSpec,
+    ScheduleSpec,
+    ShardsSpec,
     SlowdownSpec,
     Trial,
 )
+from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
 from dsgd_bench.study.simulation import simulate_search_run
-from dsgd_bench.tools.tuning.backends import SimulatorBackend
+from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.runs import train
 from dsgd_bench.trace import merging
 
-CHOOSING_SEEDS, CHECKING_SEEDS = range(500, 502), range(1000, 1020)
-RIVAL_SEEDS = 6
+FILE = "reference/sweep-checks.csv"
+CHOOSING_SEEDS, CHECKING_SEEDS = range(500, 503), range(1000, 1020)
 TIMED_STEPS = 60
+
+DELAYS, LARGE = "random delays", "large messages"
+SHIPPED, CHALLENGER = "the sweep", "challenger"
+
+VARIANTS = {
+    SHIPPED: [],
+    "window 0.03": ["measure.average_window=0.03"],
+    "window 0.25": ["measure.average_window=0.25"],
+    "target 0.05": ["measure.target.loss=0.05"],
+    "Fashion-MNIST": ["problem.data=fashion-mnist"],
+    "skewed shards, alpha 1": [],
+    "skewed shards, alpha 0.1": [],
+}
+"""The overrides of each variant, which gets the settings that a user would get."""
+
+SKEWED_BUDGET_FACTOR = 3
+"""Skewed shards keep the sweep's target and rates, with longer budgets."""
+
+SCHEDULES = (
+    (ScheduleSpec("wsd", warmup_fraction=0.1), 1.0),
+    (ScheduleSpec("wsd", warmup_fraction=0.02), 1.0),
+    (ScheduleSpec("wsd", warmup_fraction=0.3), 1.0),
+    (ScheduleSpec("linear", warmup_fraction=0.1), 0.85),
+    (ScheduleSpec("cosine", warmup_fraction=0.1), 1.1),
+)
+"""The challengers' schedules, each with its multiple of the shipped budget."""
 
 
 class Simulations:
@@ -61,64 +89,85 @@ class Simulations:
             path.write_text(json.dumps(compute()))
         return json.loads(path.read_text())
 
-    def stacked(self, trial: Trial, runs: Sequence[Run]) -> Array:
+    def time_runs(self, trial: Trial, runs: Sequence[Run]) -> Array:
         """Return the seconds of each run."""
         plain = simplify(trial)
         name = f"epochs-{trial_id(plain)}-{zlib.crc32(repr(runs).encode())}"
-        epochs = self._stored(
-            name, lambda: train(plain, runs, lambda _: False).crossings().tolist()
-        )
-        seconds = self._stored(f"pace-{trial_id(trial)}", lambda: time_epoch(trial))
-        return np.array([count * seconds for count in epochs])
+        epochs = self._stored(name, lambda: count_epochs(plain, runs))
+        problem = problems.make_for(trial)
+        timing = trial.algorithm, trial.compute, trial.slowdown, trial.problem.batch
+        name = f"pace-{problem.dimension}-{zlib.crc32(repr(timing).encode())}"
+        sample_seconds = self._stored(name, lambda: time_sample(trial))
+        seconds: Array = np.multiply(epochs, problem.samples * sample_seconds)
+        return seconds
 
-    def shipped(self, trial: Trial) -> Array:
-        """Return the seconds of a trial as it is, on the `CHECKING_SEEDS`."""
-        setting = find_rate(trial), trial.optimizer.momentum
-        return self.stacked(trial, [Run(*setting, seed) for seed in CHECKING_SEEDS])
+    def measure(self, variant: str, trial: Trial) -> dict[str, Any]:
+        """Return the row of the data file for a trial, on the `CHECKING_SEEDS`."""
+        optimizer, schedule = trial.optimizer, trial.optimizer.schedule
+        runs = [Run(optimizer.lr, optimizer.momentum, seed) for seed in CHECKING_SEEDS]
+        seconds = self.time_runs(trial, runs)
+        reached = np.log(seconds[np.isfinite(seconds)])
+        row = {
+            "variant": variant,
+            "condition": name_condition(trial),
+            "kind": trial.algorithm.kind,
+            "batch": trial.mean_step_batch,
+            "lr": optimizer.lr,
+            "momentum": optimizer.momentum,
+            "schedule": f"{schedule.kind} {schedule.warmup_fraction}",
+            "seconds": round(float(np.median(seconds)), 3),
+            "spread": round(float(reached.std(ddof=1)), 3) if reached.size > 2 else "",
+            "missed": len(runs) - reached.size,
+        }
+        print(*row.values(), flush=True)
+        return row
 
-    def direct(self, trial: Trial, seed: int) -> float:
-        """Return the seconds of an ordinary simulation."""
-        trial = replace(trial, seed=seed)
-        run = SimulatorBackend().run
-        seconds = self._stored(trial_id(trial), lambda: run(trial, math.inf).seconds)
-        return seconds or math.inf
+
+def is_all_reduce(kind: str) -> bool:
+    """Return whether an algorithm is a form of all-reduce."""
+    return kind.startswith("allreduce")
 
 
-def find_rate(trial: Trial) -> float:
-    """Return the rate after its scaling to the global batch."""
-    return float(f"{trial.optimizer.scaled_lr(trial.ranks * trial.step_batch):.3g}")
-
-
-def is_all_reduce(trial: Trial) -> bool:
-    """Return whether a trial is a form of all-reduce."""
-    return trial.algorithm.kind.startswith("allreduce")
+def name_condition(trial: Trial) -> str:
+    """Return the column of a trial."""
+    if trial.compute.parameters:
+        return LARGE
+    is_random = trial.slowdown.kind == "heavy-tailed"
+    return DELAYS if is_random else naming.slowdown_label(trial)
 
 
 def simplify(trial: Trial) -> Trial:
     """Return a trial that can be stacked, and needs as many epochs."""
-    kind = "allreduce" if is_all_reduce(trial) else trial.algorithm.kind
-    facts = ALGORITHMS[kind]
+    kind, ranks, batch = trial.algorithm.kind, trial.ranks, trial.step_batch
+    if is_all_reduce(kind):
+        kind = "allreduce"
+        if trial.problem.shards == ShardsSpec():
+            ranks, batch = 1, round(ranks * trial.mean_step_batch)
+    facts, slowdown = ALGORITHMS[kind], trial.slowdown
     settings = {key: trial.algorithm.settings[key] for key in facts.settings}
-    slowdown, seconds = (
-        trial.slowdown,
-        trial.compute.seconds * trial.compute.accumulation,
-    )
-    nbytes = 2 * trial.compute.parameters or protocols.MODEL_BYTES
+    seconds = trial.compute.seconds * trial.compute.accumulation
+    nbytes = 2 * trial.compute.parameters
     if facts.synchronous:
         slowdown, seconds, nbytes = SlowdownSpec(), 1.0, protocols.MODEL_BYTES
     return replace(
         trial,
+        ranks=ranks,
         algorithm=AlgorithmSpec(kind, settings, facts.rule),
-        problem=replace(trial.problem, batch=trial.step_batch),
-        optimizer=replace(trial.optimizer, lr=1.0, momentum=0.0, reference_batch=0),
+        problem=replace(trial.problem, batch=batch),
         compute=ComputeSpec("emulated", seconds),
         slowdown=slowdown,
         network=replace(trial.network, wire_bytes=nbytes) if trial.network else None,
     )
 
 
-def time_epoch(trial: Trial) -> float:
-    """Return the seconds per epoch in the last two thirds of a short run."""
+def count_epochs(trial: Trial, runs: Sequence[Run]) -> list[float]:
+    """Return the epochs to the target of each run."""
+    curves = train(trial, runs, find_end=lambda done: max(c.crossing for c in done))
+    return [curve.crossing for curve in curves]
+
+
+def time_sample(trial: Trial) -> float:
+    """Return the seconds per sample in the last two thirds of a short run."""
     steps = TIMED_STEPS * (4 if trial.slowdown.kind == "heavy-tailed" else 1)
     budget = BudgetSpec(samples=steps * trial.ranks * trial.step_batch)
     short = replace(trial, budget=budget, measure=MeasureSpec())
@@ -126,122 +175,129 @@ def time_epoch(trial: Trial) -> float:
     samples_per_second = 0.0
     for durations in variables["duration"]:
         taken = durations[np.isfinite(durations)]
-        samples_per_second += trial.step_batch / taken[len(taken) // 3 :].mean()
-    return float(problems.make_for(trial).samples / samples_per_second)
+        samples_per_second += trial.mean_step_batch / taken[len(taken) // 3 :].mean()
+    return 1 / float(samples_per_second)
 
 
-def list_columns() -> dict[tuple[int, str], list[Trial]]:
-    """Return the simulated sweep's trials by ranks and condition."""
-    columns = defaultdict(list)
-    for trial in networks.with_simulated_network(read_study("sweep")).trials:
-        is_large = trial.compute.parameters
-        condition = "large messages" if is_large else naming.slowdown_label(trial)
-        if not ALGORITHMS[trial.algorithm.kind].control:
-            columns[trial.ranks, condition].append(trial)
-    return dict(sorted(columns.items()))
+def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
+    """Yield the sweep's trials; of another variant, those that can decide a lead."""
+    study = read_study("sweep", ["study.ranks=8", *VARIANTS[variant]])
+    study = calibrate(study, PilotSetup(folder, announce=print))
+    for trial in networks.with_simulated_network(study).trials:
+        facts, condition = ALGORITHMS[trial.algorithm.kind], name_condition(trial)
+        if facts.control or (facts.loses_messages and condition == LARGE):
+            continue  # they get only a lower bound
+        if variant != SHIPPED and condition not in (DELAYS, LARGE):
+            continue
+        if variant.startswith("skewed"):
+            shards = ShardsSpec("dirichlet", float(variant.rsplit(maxsplit=1)[-1]))
+            problem = replace(trial.problem, shards=shards)
+            yield scale_budget(replace(trial, problem=problem), SKEWED_BUDGET_FACTOR)
+        else:
+            yield trial
 
 
-def list_rivals(trial: Trial) -> Iterator[Trial]:
-    """Yield a trial with its own batch, half and twice that, and one rank fewer."""
-    yield trial
-    count = trial.compute.accumulation
-    if count > 1:
-        yield replace(trial, compute=replace(trial.compute, accumulation=count // 2))
-    else:
-        compute = replace(trial.compute, seconds=trial.compute.seconds / 2)
-        problem = replace(trial.problem, batch=trial.problem.batch // 2)
-        yield replace(trial, compute=compute, problem=problem)
-    yield replace(
-        trial,
-        compute=replace(trial.compute, accumulation=2 * count),
-        budget=BudgetSpec(epochs=1.2 * (trial.budget.epochs or 0.0)),
-    )
-    has_straggler = trial.slowdown.kind == "constant"
-    slowdown = SlowdownSpec() if has_straggler else trial.slowdown
-    yield replace(trial, ranks=trial.ranks - 1, slowdown=slowdown)
+def scale_budget(trial: Trial, factor: float) -> Trial:
+    """Return a trial with a multiple of its epochs."""
+    return replace(trial, budget=BudgetSpec(epochs=factor * (trial.budget.epochs or 0)))
 
 
-def challenge(trial: Trial, simulations: Simulations) -> str:
-    """Describe a trial's median time, and that of the best other setting."""
-    effective_rate = find_rate(trial) / (1 - trial.optimizer.momentum)
-    momenta: tuple[float, ...] = (0.6, 0.8, 0.92)
-    if trial.algorithm.kind == "odsgd-colocated":  # see `train`
-        momenta = (trial.optimizer.momentum,)
+def challenge(trial: Trial, simulations: Simulations) -> Trial:
+    """Return all-reduce with the best other batch, schedule, momentum and rate."""
+    effective_rate = trial.optimizer.lr / (1 - trial.optimizer.momentum)
     tried = []
-    for rival in list_rivals(trial):
-        center = effective_rate * math.sqrt(rival.step_batch / trial.step_batch)
+    for growth, (schedule, length) in product((0.5, 1, 1.5), SCHEDULES):
+        rival = replace(
+            scale_budget(trial, length * max(1, growth) ** 0.5),
+            problem=replace(trial.problem, batch=round(growth * trial.problem.batch)),
+            optimizer=replace(trial.optimizer, schedule=schedule),
+            compute=replace(trial.compute, seconds=growth * trial.compute.seconds),
+        )
         settings = [
-            (round(center * factor * (1 - momentum), 4), momentum)
-            for momentum, factor in product(momenta, (0.6, 0.85, 1.2, 1.7))
+            (round(effective_rate * growth**0.5 * factor * (1 - momentum), 4), momentum)
+            for momentum, factor in product((0.8, 0.88, 0.93), (0.7, 1, 1.4, 2))
         ]
         runs = [Run(*pair, seed) for pair in settings for seed in CHOOSING_SEEDS]
-        means = simulations.stacked(rival, runs).reshape(len(settings), -1).mean(axis=1)
-        tried.append((means.min(), rival, settings[means.argmin()]))
-    _, rival, (lr, momentum) = min(tried, key=lambda entry: entry[0])
-    runs = [Run(lr, momentum, seed) for seed in CHECKING_SEEDS[:RIVAL_SEEDS]]
-    theirs = np.median(simulations.stacked(rival, runs))
-    ours = np.median(simulations.shipped(trial)[:RIVAL_SEEDS])
+        means = simulations.time_runs(rival, runs).reshape(len(settings), -1).mean(1)
+        lr, momentum = settings[means.argmin()]
+        optimizer = replace(rival.optimizer, lr=lr, momentum=momentum)
+        tried.append((means.min(), replace(rival, optimizer=optimizer)))
+    return min(tried, key=lambda entry: entry[0])[1]
+
+
+def find_fastest(variant: str, condition: str, *, all_reduce: bool) -> Row:
+    """Return the data file's best all-reduce, or its best other algorithm."""
+    rows = [
+        row
+        for row in read_rows(FILE)
+        if (row["variant"], row["condition"]) == (variant, condition)
+        and is_all_reduce(row["kind"]) == all_reduce
+    ]
+    return min(rows, key=lambda row: float(row["seconds"]))
+
+
+def sweep_leads() -> str:
+    """Return the lead of the best other algorithm over the best all-reduce."""
+    lines = []
+    for variant in VARIANTS:
+        line = [variant]
+        for condition in (DELAYS, LARGE):
+            baseline = find_fastest(variant, condition, all_reduce=True)
+            other = find_fastest(variant, condition, all_reduce=False)
+            lead = float(baseline["seconds"]) / float(other["seconds"])
+            name = ALGORITHMS[other["kind"]].display_name
+            line.append(f"{lead:.2f} ({name})" if lead else "all others missed")
+        lines.append(line)
+    return markdown(["lead over the best all-reduce", DELAYS, LARGE], lines)
+
+
+def sweep_challengers() -> str:
+    """Return the times of the best all-reduce, and of its best challenger."""
+    lines = []
+    for condition in (DELAYS, LARGE):
+        ours, theirs = (
+            float(find_fastest(variant, condition, all_reduce=True)["seconds"])
+            for variant in (SHIPPED, CHALLENGER)
+        )
+        lines.append(
+            [condition, f"{ours:.2f} s", f"{theirs:.2f} s", f"{ours / theirs:.2f}"]
+        )
+    return markdown(["all-reduce with", "shipped", CHALLENGER, "gain"], lines)
+
+
+def sweep_spread() -> str:
+    """Return a sentence on the spread between seeds, and on the misses."""
+    rows = [row for row in read_rows(FILE) if row["variant"] == SHIPPED]
+    spreads = [float(row["spread"]) for row in rows]
+    missed = sum(int(row["missed"]) for row in rows)
     return (
-        f"{naming.algorithm_label(trial)}: {ours:.3f} s; with {rival.ranks} ranks, "
-        f"batch {rival.step_batch}, rate {lr}, momentum {momentum}: {theirs:.3f} s; "
-        f"gain {ours / theirs:.2f}"
+        f"The standard deviation of the log time is {np.median(spreads):.3f} in the "
+        f"median of {len(rows)} cells, and at most {max(spreads):.3f}. Of their "
+        f"{len(rows) * len(CHECKING_SEEDS)} runs, {missed} missed the target."
     )
 
 
-def check_rivals(simulations: Simulations) -> None:
-    """Print the attempts on each condition of the largest size."""
-    for (ranks, condition), trials in list_columns().items():
-        if ranks != 8:
-            continue
-        print(condition)
-        trials.sort(key=lambda trial: np.median(simulations.shipped(trial)))
-        baseline = next(trial for trial in trials if is_all_reduce(trial))
-        other = next(trial for trial in trials if not is_all_reduce(trial))
-        for trial in baseline, other:
-            print(" ", challenge(trial, simulations), flush=True)
-        settings = {"servers": 1, "backups": 1}
-        algorithm = AlgorithmSpec(
-            "ssgd-backup", settings, ALGORITHMS["ssgd-backup"].rule
-        )
-        backup = replace(baseline, algorithm=algorithm)
-        times = [simulations.direct(backup, x) for x in CHECKING_SEEDS[:RIVAL_SEEDS]]
-        print(f"  one backup worker and one server: {np.median(times):.3f} s")
-
-
-def check_ties(simulations: Simulations) -> None:
-    """Print the share of single runs that mark the best row, and a slow one."""
-    best_marks, slow_marks, borderline_marks = [], [], []
-    for column, trials in list_columns().items():
-        logs = np.log([simulations.shipped(trial) for trial in trials])
-        medians = np.median(logs, axis=1)
-        searches = [trial.tuning for trial in trials]
-        spreads = np.array([x.spread if x and x.spread else 0.0 for x in searches])
-        margins = SPREAD_FACTOR * np.hypot(spreads[:, None], spreads[logs.argmin(0)])
-        limits = logs.min(axis=0) + margins
-        best, second = np.argsort(medians)[:2]
-        slow = medians[best] + math.log(1.5)
-        best_marks += list((logs <= limits)[best])
-        slow_marks += list((logs <= limits)[medians >= slow].ravel())
-        shifted = logs[second] - medians[second] + slow
-        others = np.delete(logs, second, axis=0).min(axis=0)
-        borderline_marks += list(shifted <= others + margins[second])
-        print(*column)
-        for trial, row, median in zip(trials, logs, medians, strict=True):
-            label, missed = naming.algorithm_label(trial), np.isinf(row).sum()
-            print(f"  {label}: {math.exp(median):.3f} s, {missed} missed", flush=True)
-    print(f"the best row is marked in {np.mean(best_marks):.1%}")
-    print(f"a row at least 1.5 times slower in {np.mean(slow_marks):.1%}")
-    print(f"the runner-up, made 1.5 times slower, in {np.mean(borderline_marks):.1%}")
+TABLES = (sweep_challengers, sweep_leads, sweep_spread)
 
 
 def main() -> None:
-    """Run one of the checks."""
-    checks = {"rivals": check_rivals, "ties": check_ties}
+    """Run the checks, and write the data file."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("check", choices=checks)
     parser.add_argument("folder", type=Path)
-    arguments = parser.parse_args()
-    checks[arguments.check](Simulations(arguments.folder))
+    folder = parser.parse_args().folder
+    simulations, rows, baselines = Simulations(folder), [], defaultdict(list)
+    for variant in VARIANTS:
+        for trial in sorted(list_trials(variant, folder), key=name_condition):
+            rows.append(simulations.measure(variant, trial))
+            if variant == SHIPPED and is_all_reduce(trial.algorithm.kind):
+                baselines[name_condition(trial)].append((rows[-1]["seconds"], trial))
+    for condition in (DELAYS, LARGE):
+        _, best = min(baselines[condition], key=lambda entry: entry[0])
+        rows.append(simulations.measure(CHALLENGER, challenge(best, simulations)))
+    with (DATA / FILE).open("w", encoding="utf-8") as file:
+        writer = csv.DictWriter(file, rows[0], lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(rows)
 
 
 if __name__ == "__main__":

@@ -4,10 +4,11 @@ Under ``tune.pilot``, each of the three is written, searched, from the pilot or 
 default, in that order. The learning rate and the momentum count as one key.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import msgspec
 from msgspec import structs
 
 from dsgd_bench.config import batch_scaling, former_sweep, study_keys, sweep, tuned
@@ -19,8 +20,8 @@ from dsgd_bench.spec import schema
 from dsgd_bench.spec.trial import BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.spec.tuning import Origin, PilotSpec
 
-PILOT = "pilot"
-"""The table into which `study.pilot` writes its choices."""
+PILOT, ROWS = "pilot", "searches"
+"""The table into which `study.pilot` writes its choices, and its key for rows."""
 
 TARGET, BUDGET = "measure.target", "study.budget"
 LR, MOMENTUM, SCALING = "optimizer.lr", "optimizer.momentum", "optimizer.scaling"
@@ -68,8 +69,8 @@ class Sources:
         if not self.defaults:
             return trial
         origins = {name: self._find_origin(cell, key) for name, key in KEYS.items()}
-        is_current = trial.protocol and self.is_searched
-        if is_current and _writes_rate(cell.get("optimizer", {})):
+        is_current = trial.protocol and (self.is_searched or _list_rows(self.tables))
+        if is_current and writes_rate(cell.get("optimizer", {})):
             origins["rate"] = "written"
         trial = structs.replace(trial, origins=origins)
         if not (protocol and self.is_searched):
@@ -125,6 +126,35 @@ def list_for_pilot(study: Study) -> list[str]:
     return [key for key in KEYS.values() if _is_open(tables, key)]
 
 
+def needs_pilot(study: Study) -> bool:
+    """Return whether a pilot has yet to choose a key, or to search an algorithm."""
+    unsearched = [x for x in study.trials if x.origins.get("rate") == "default"]
+    is_added = any(searches.takes_pilot_row(trial, "sgd") for trial in unsearched)
+    return bool(list_for_pilot(study)) or (is_added and PILOT not in study.tables)
+
+
+def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Return the trials with the settings of the pilot's rows for their networks."""
+    if not _list_rows(tables):
+        return list(trials)
+    try:
+        rows = msgspec.convert(_list_rows(tables), list[protocols.Search])
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{PILOT}.{ROWS} is invalid ({error}): remove it") from None
+    kind = _list_tables(tables, LR)[0].get("kind", "sgd")
+    is_searched = _has_workload(tables, protocols.CURRENT)
+    return [
+        searches.apply_pilot(trial, rows, is_searched=is_searched)
+        if searches.takes_pilot_row(trial, kind)
+        else trial
+        for trial in trials
+    ]
+
+
+def _list_rows(tables: Table) -> object:
+    return tables[PILOT].get(ROWS) if isinstance(tables.get(PILOT), dict) else None
+
+
 def with_pilot(tables: Table) -> Table:
     """Return a study's tables as if the pilot's choices were written in them."""
     others = {name: table for name, table in tables.items() if name != PILOT}
@@ -165,7 +195,10 @@ def with_values(tables: Table, values: Table) -> Table:
 def _read_pilot(tables: Table) -> Table:
     if PILOT not in tables:
         return {}
-    pilot: PilotSpec = schema.read_value(tables[PILOT], PilotSpec, PILOT)
+    table = tables[PILOT]
+    if isinstance(table, dict):
+        table = {key: value for key, value in table.items() if key != ROWS}
+    pilot: PilotSpec = schema.read_value(table, PilotSpec, PILOT)
     values: Table = {}
     if pilot.target_loss is not None:
         values[TARGET] = {"loss": pilot.target_loss}
@@ -191,7 +224,7 @@ def _has_workload(tables: Table, protocol: protocols.Protocol) -> bool:
     return values == schema.read_table(protocol.problem, keys, "problem")
 
 
-def _writes_rate(optimizer: Table) -> bool:
+def writes_rate(optimizer: Table) -> bool:
     """Return whether a search would replace a value of an [optimizer] table."""
     is_rescaled = optimizer.get("raw_lr") or optimizer.get("reference_batch")
     is_nesterov = optimizer.get("nesterov", True)

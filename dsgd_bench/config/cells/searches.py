@@ -2,6 +2,7 @@
 
 import math
 import statistics
+from collections.abc import Sequence
 
 from msgspec import structs
 
@@ -14,7 +15,7 @@ from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.own_batch import ACCUMULATION
-from dsgd_bench.spec.trial import SlowdownSpec, Trial
+from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec, Trial
 from dsgd_bench.spec.tuning import SearchRecord
 
 LR, MOMENTUM, EPOCHS = "optimizer.lr", "optimizer.momentum", "budget.epochs"
@@ -70,21 +71,74 @@ def apply(trial: Trial) -> Trial:
     return structs.replace(trial, origins=origins, tuning=record)
 
 
+def apply_pilot(trial: Trial, rows: Sequence[Search], *, is_searched: bool) -> Trial:
+    """Return a trial with the nearest of a pilot's rows; see `takes_pilot_row`."""
+    fitting = "", identify_settings(trial)
+    rows = [row for row in rows if row.protocol in fitting]
+    search = find_search(trial, protocols.CURRENT, rows)
+    if search is None:
+        return trial
+    growth = compare_batches(trial, search)
+    lr, momentum = float(f"{search.lr * min(growth, 1):.3g}"), search.momentum
+    optimizer = structs.replace(
+        trial.optimizer,
+        lr=lr,
+        momentum=momentum,
+        nesterov=momentum > 0,
+        reference_batch=0,
+    )
+    origins, budget, record = dict(trial.origins), trial.budget, None
+    origins["rate"] = "searched" if is_searched else "pilot"
+    chosen: Table = {LR: lr, MOMENTUM: momentum}
+    if origins["budget"] != "written":
+        chosen[EPOCHS] = float(f"{search.budget * max(growth, 1):.3g}")
+        budget, origins["budget"] = BudgetSpec(epochs=chosen[EPOCHS]), origins["rate"]
+    if is_searched:
+        record = _build_record(trial, search, protocols.CURRENT, chosen)
+    return structs.replace(
+        trial, optimizer=optimizer, budget=budget, origins=origins, tuning=record
+    )
+
+
+def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
+    """Return whether a trial leaves its rate to a pilot with this optimizer."""
+    is_open = bool(trial.protocol) and trial.origins["rate"] != "written"
+    return (
+        is_open
+        and trial.optimizer.kind == optimizer_kind
+        and trial.ranks_per_worker == 1
+    )
+
+
+def is_added(trial: Trial) -> bool:
+    """Return whether a trial's algorithm has no shipped search."""
+    return not find_search(trial, protocols.CURRENT, protocols.CURRENT.read_searches())
+
+
+def identify_settings(trial: Trial) -> str:
+    """Return the `Search.protocol` of an added algorithm: its own settings."""
+    settings = identity.non_default_values(trial.algorithm)
+    return repr([(k, settings[k]) for k in sorted(settings.keys() - NEUTRAL_SETTINGS)])
+
+
 def has_search(trial: Trial) -> bool:
     """Return whether a trial has a value from `apply`."""
     has_rate = trial.protocol and trial.origins.get("rate") == "searched"
     return has_rate or trial.origins.get("budget") == "searched"
 
 
-def find_search(trial: Trial, protocol: Protocol) -> Search | None:
+def find_search(
+    trial: Trial, protocol: Protocol, table: Sequence[Search] | None = None
+) -> Search | None:
     """Return the search of a trial's form with the nearest size, and then network."""
-    if trial.optimizer.kind != "sgd" or trial.ranks_per_worker > 1:
-        return None
+    if table is None:
+        is_covered = trial.optimizer.kind == "sgd" and trial.ranks_per_worker == 1
+        table = protocol.read_searches() if is_covered else ()
     facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
     # The models of every form of all-reduce depend only on the global batch.
     is_baseline = BASELINE in (facts.name, facts.form_of) or facts.balances
-    kind = BASELINE if is_baseline and not facts.is_plugin else facts.name
-    rows = [search for search in protocol.read_searches() if search.kind == kind]
+    kind = BASELINE if is_baseline and not facts.is_plugin else trial.algorithm.kind
+    rows = [search for search in table if search.kind == kind]
     exact = [row for row in rows if row.accumulation == accumulation or is_baseline]
     known_ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
     ratio = known_ratio or protocols.SMALL_RATIO
@@ -163,7 +217,7 @@ def _estimate_spread(search: Search, protocol: Protocol) -> float | None:
         return None
     pooled = statistics.fmean(
         other.spread**2
-        for other in protocol.read_searches()
+        for other in dict.fromkeys((*protocol.read_searches(), search))
         if other.ranks == search.ranks and other.spread
     )
     return round(math.sqrt((search.spread**2 + pooled) / 2), 3)

@@ -228,9 +228,9 @@ class TorchProblem(ProblemExtras):
         )
 
     @property
-    def has_buffers(self) -> bool:
-        """Whether the module has buffers, such as the statistics of its batches."""
-        return next(self._module.buffers(), None) is not None
+    def updates_buffers(self) -> bool:
+        """Whether training changes a buffer, such as the statistics of its batches."""
+        return self._buffers.are_updated
 
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""

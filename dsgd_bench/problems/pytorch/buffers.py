@@ -44,6 +44,11 @@ class ModuleBuffers:
         self._counters: set[str] = set()
         self._initial: BufferCopies = {}
 
+    @property
+    def are_updated(self) -> bool:
+        """Whether training changes any buffer; known after `classify`."""
+        return bool(self._initial)
+
     def classify(self, train: Callable[[int], None]) -> None:
         """Find the buffers that training updates, and restore their initial values.
 

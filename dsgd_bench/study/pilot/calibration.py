@@ -1,15 +1,17 @@
 """Calibration of a study: its pilot runs once, and later commands read the record."""
 
+import math
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from msgspec import structs
 from threadpoolctl import threadpool_limits
 
-from dsgd_bench.config import read_study, tuned
-from dsgd_bench.config.cells import resolve
+from dsgd_bench.config import read_study, sweep, tuned
+from dsgd_bench.config.cells import protocols, resolve
 from dsgd_bench.config.cells.resolve import BUDGET, LR, TARGET
 from dsgd_bench.config.rate_scaling import ADAM_KINDS
 from dsgd_bench.errors import ConfigError, DsgdError
@@ -22,9 +24,11 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import PilotSpec
 from dsgd_bench.study import message_fit, plan, results_folder, search_runs
-from dsgd_bench.study.pilot import record, rules
+from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, record, rules
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+
+NO_CHOICES = PilotRecord(None, None, None)
 
 
 @dataclass(frozen=True)
@@ -54,16 +58,17 @@ def calibrate(study: Study, setup: PilotSetup) -> Study:
     if (fitted := message_fit.without_smaller_messages(study)) is not study:
         setup.announce(message_fit.NOTE)
         study = fitted
-    if not resolve.list_for_pilot(study):
+    if not resolve.needs_pilot(study):
         return study
     return apply_record(study, obtain_record(study, setup))
 
 
 def find_record(study: Study, results: Path) -> PilotRecord | None:
     """Return the choices of an earlier pilot for a study's open settings, if any."""
-    keys = resolve.list_for_pilot(study)
-    path = record.locate(results / study.name, list_references(study), keys)
-    return record.read(path)
+    chosen: PilotRecord | None = NO_CHOICES
+    if resolve.list_for_pilot(study):
+        chosen = record.read(_locate(study, list_references(study), results))
+    return chosen and _add_rows(study, chosen, PilotSetup(results), may_run=False)
 
 
 def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
@@ -76,8 +81,30 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     TraceError
         If the record cannot be read or written.
     """
-    references, keys = list_references(study), resolve.list_for_pilot(study)
-    path = record.locate(setup.results / study.name, references, keys)
+    chosen = NO_CHOICES
+    if resolve.list_for_pilot(study):
+        chosen = _obtain_choices(study, setup)
+    return _add_rows(study, chosen, setup, may_run=True)
+
+
+def _locate(study: Study, references: Sequence[Trial], results: Path) -> Path:
+    keys = resolve.list_for_pilot(study)
+    if _has_own_rows(study, references):
+        keys.append(protocols.CURRENT.name)
+    return record.locate(results / study.name, references, keys)
+
+
+def _has_own_rows(study: Study, references: Sequence[Trial]) -> bool:
+    """Return whether each algorithm gets its own rate, instead of a shared one."""
+    if protocols.find(study.tables) is not protocols.CURRENT or len(references) > 1:
+        return False
+    optimizers = sweep.alternatives(study.tables.get("optimizer", {}))
+    return not any(map(resolve.writes_rate, optimizers))
+
+
+def _obtain_choices(study: Study, setup: PilotSetup) -> PilotRecord:
+    references = list_references(study)
+    path = _locate(study, references, setup.results)
     chosen, subject = record.read(path), "An earlier pilot"
     previous = None
     if chosen is None:
@@ -112,8 +139,77 @@ def apply_record(study: Study, chosen: PilotRecord) -> Study:
     """Return a study whose open keys have the values that the pilot chose."""
     values = {key: getattr(chosen, key) for key in PilotSpec.__struct_fields__}
     table = {key: value for key, value in values.items() if value is not None}
+    table[resolve.ROWS] = [structs.asdict(row) for row in chosen.searches]
     tables = study.tables | {resolve.PILOT: table}
     return read_study(structs.replace(study, tables=tables))
+
+
+def _add_rows(
+    study: Study, chosen: PilotRecord, setup: PilotSetup, *, may_run: bool
+) -> PilotRecord:
+    """Return the choices with all algorithms' rows in place of all-reduce's."""
+    references = list_references(study)
+    if not (
+        _has_own_rows(study, references) and (chosen.searches or chosen is NO_CHOICES)
+    ):
+        return chosen
+    runs = PilotRuns(references[0], setup.results)
+    if chosen.target_loss is not None:
+        runs = runs.with_target(chosen.target_loss)
+    derived = [
+        derived_rows.derive(row, chosen.searches, runs.reference.optimizer)
+        for row in (protocols.CURRENT.read_searches() if chosen.searches else ())
+    ]
+    tasks = {}
+    if not any(map(search_runs.needs_gpu, study.trials)):  # the simulator has none
+        for task in other_rows.list_tasks(study, runs, derived):
+            start = [str(task.row.lr), str(task.row.momentum)]
+            tasks[record.locate(setup.results / study.name, [task.trial], start)] = task
+    pending = {path: task for path, task in tasks.items() if not record.read(path)}
+    if pending and may_run:
+        _run_tasks(pending, setup)
+    checked, added = {}, list[protocols.Search]()
+    for path, task in tasks.items():
+        for row in (record.read(path) or NO_CHOICES).searches:
+            if task.is_search:
+                added.append(row)
+            else:
+                checked[task.row] = row
+    rows = other_rows.apply_checks(derived, checked) + added
+    return structs.replace(chosen, searches=tuple(rows))
+
+
+def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None:
+    """Announce and run checks and searches, and store each result under its path."""
+    estimates = [task.estimate_seconds() for task in tasks.values()]
+    seconds = None if None in estimates else sum(filter(None, estimates))
+    setup.admit(seconds)
+    kinds = sorted({task.row.kind for task in tasks.values() if task.is_search})
+    work = "checking the other algorithms' rates"
+    if kinds:
+        work = f"searching the rates of {', '.join(kinds)}"
+    duration = f"; about {format_roughly(seconds)}" if seconds else ""
+    setup.announce(f"Pilot: {work} on this CPU{duration}.")
+    for path, task in tasks.items():
+        with lock_records(path.parent), threadpool_limits(1):
+            if record.read(path):  # another job was first
+                continue
+            results_folder.check_writable(path.parent)
+            try:
+                row = task.run()
+            except Exception as error:  # noqa: BLE001 (the other rows can still run)
+                setup.announce(
+                    f"warning: {task.row.kind} keeps an untested rate, because its "
+                    f"simulation failed ({loader.describe_failure(error)})"
+                )
+                continue
+            record.write(path, PilotRecord(None, None, None, searches=(row,)))
+        if not task.is_search and row.lr < task.row.lr:
+            form = " with large messages" if row.accumulation > 1 else ""
+            setup.announce(
+                f"{row.kind}{form} was unstable, and gets 1/{task.row.lr / row.lr:.0f} "
+                "of its derived rate."
+            )
 
 
 def _run_pilot(
@@ -131,10 +227,14 @@ def _run_pilot(
         prefix=files.SCRATCH_PREFIX, dir=folder
     ) as scratch:
         pilots = [PilotRuns(trial, Path(scratch), machine) for trial in references]
-        _announce_start(pilots, setup)
+        has_own_rows = _has_own_rows(study, references)
+        _announce_start(pilots, setup, has_own_rows=has_own_rows)
         for runs in pilots:
             try:
-                choices.append(_choose(runs, keys))
+                with _blaming_problem():
+                    if has_own_rows and (chosen := _search_baseline(runs, keys)):
+                        return chosen
+                    choices.append(_choose(runs, keys))
             except rules.NoAnswerError as error:  # other values of a sweep may work
                 errors.append(f"{error}{_describe_label(runs.reference)}")
     if not choices:
@@ -153,28 +253,56 @@ def _run_pilot(
     )
 
 
-def _announce_start(pilots: Sequence[PilotRuns], setup: PilotSetup) -> None:
-    estimates = [runs.estimate_seconds() for runs in pilots]
+def _announce_start(
+    pilots: Sequence[PilotRuns], setup: PilotSetup, *, has_own_rows: bool
+) -> None:
+    estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
+    estimates = [estimate(runs) for runs in pilots]
     seconds = None if None in estimates else sum(filter(None, estimates))
     setup.admit(seconds)
     place = "on this CPU" if pilots[0].machine is None else "on one MPI rank"
     length = rules.EXPECTED_SHORT_RUNS * rules.SHORT_FRACTION + rules.EXPECTED_FULL_RUNS
+    if has_own_rows:
+        length = baseline.EXPECTED_BUDGETS
     duration = f"{len(pilots) * length:.0f} times the gradients of a trial"
     if seconds is not None:
         duration = format_roughly(seconds)
     setup.announce(f"Pilot: short runs of all-reduce {place}; about {duration}.")
 
 
+def _search_baseline(runs: PilotRuns, keys: Sequence[str]) -> PilotRecord | None:
+    found = baseline.search_baseline(runs, has_budget=BUDGET not in keys)
+    if found is None:  # the rules for a shared rate explain why
+        return None
+    first = found.searches[0]
+    # This cautious rate and budget serve any cell that has no row.
+    lr = first.lr * (1 - runs.reference.optimizer.momentum) / (1 - first.momentum) / 2
+    samples = math.ceil(2 * first.budget * runs.problem.samples)
+    warning = found.warning + _describe_label(runs.reference)
+    return PilotRecord(
+        target_loss=found.target,
+        lr=float(f"{lr:.3g}"),
+        samples=samples if BUDGET in keys else None,
+        warnings=(warning,) if found.warning else (),
+        searches=tuple(found.searches),
+    )
+
+
 def _choose(runs: PilotRuns, keys: Sequence[str]) -> rules.Choice:
     reference = runs.reference
+    return rules.choose(
+        runs.train,
+        None if LR in keys else reference.optimizer.lr,
+        has_target=reference.measure.has_target,
+        has_budget=BUDGET not in keys,
+        guess_loss=runs.compute_guess_loss(),
+    )
+
+
+@contextmanager
+def _blaming_problem() -> Iterator[None]:
     try:
-        return rules.choose(
-            runs.train,
-            None if LR in keys else reference.optimizer.lr,
-            has_target=reference.measure.has_target,
-            has_budget=BUDGET not in keys,
-            guess_loss=runs.compute_guess_loss(),
-        )
+        yield
     except DsgdError:
         raise
     except Exception as error:  # noqa: BLE001 (the user's code may raise anything)
@@ -196,11 +324,18 @@ def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
     settings = {}
     if chosen.target_loss is not None:
         settings["measure"] = f"target = {{ loss = {chosen.target_loss} }}"
-    if chosen.lr is not None:
+    if chosen.lr is not None and not chosen.searches:
         settings["optimizer"] = f"lr = {chosen.lr}"
-    if chosen.samples is not None:
+    if chosen.samples is not None and not chosen.searches:
         settings["study"] = f"budget = {{ samples = {chosen.samples} }}"
     lines = [f"    {line:32} # in [{table}]" for table, line in settings.items()]
+    if chosen.searches:
+        first = chosen.searches[0]
+        momentum = f", Nesterov momentum {first.momentum}" if first.momentum else ""
+        lines += [
+            f"    # all-reduce on {reference.ranks} ranks: lr {first.lr}{momentum}",
+            "    # the other rates follow from it; the report lists them",
+        ]
     optimizer = reference.optimizer
     if optimizer.scaling == "auto" and optimizer.kind in ADAM_KINDS:
         lines.append(

@@ -6,9 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from dsgd_bench.compat import formats
+from dsgd_bench.config.cells.protocols import Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
@@ -26,6 +27,9 @@ class PilotRecord(Struct, frozen=True):
     ----------
     target_loss, lr, samples : float, float and int, or None
         ``measure.target.loss``, ``optimizer.lr`` and ``study.budget.samples``.
+    searches : tuple of Search
+        Settings of single rows, which take precedence; since format 2. The epochs of a
+        row that missed the target equal its budget.
     warnings : tuple of str
         Doubts about the settings that the study states.
     """
@@ -35,6 +39,14 @@ class PilotRecord(Struct, frozen=True):
     samples: LargePositiveInt | None
     warnings: tuple[str, ...] = ()
     dsgd_format: int = formats.PILOT_RECORD.version
+    searches: tuple[Search, ...] = ()
+
+    def __post_init__(self) -> None:
+        rows = [  # JSON has no infinity
+            structs.replace(row, epochs=min(row.epochs, row.budget))
+            for row in self.searches
+        ]
+        structs.force_setattr(self, "searches", tuple(rows))
 
 
 class _Version(Struct):

@@ -1,4 +1,6 @@
-"""The pilot's rules, as a function of the loss curves of all-reduce.
+"""The rules for one shared rate, as a function of the loss curves of all-reduce.
+
+They serve the studies for which `baseline` cannot give each algorithm its own rate.
 
 1. Short runs, of a quarter of the budget, find the rate with the lowest final loss.
 2. All algorithms get half that rate, because longer runs and stale gradients need a
@@ -154,20 +156,26 @@ def choose(
     if has_target:
         return _fit_budget(train, lr, BUDGET_FACTORS[: 1 if has_budget else None])
     # With the user's own budget, the same fraction may be many steps.
-    if not has_budget and all(curve.is_zero_by(EARLY_FRACTION / 2) for curve in full):
-        raise NoAnswerError(
-            "the loss is zero after a few steps, so all algorithms would tie: check "
-            "that no input gives away the label, or set measure.target to run anyway"
-        )
+    if not has_budget:
+        reject_trivial(full)
     short_lr = given_lr or 2 * lr
     short = _train_seeds(train, short_lr, SHORT_FRACTION)
     if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
         full.append(default)
         short.append(train(short_lr, SHORT_FRACTION, DEFAULT_SEED))
-    return Choice(lr, _choose_target(short, full), warning=_doubt(full, guess_loss))
+    return Choice(lr, _choose_target(short, full), warning=doubt_task(full, guess_loss))
 
 
-def _doubt(full: Sequence[LossCurve], guess_loss: float) -> str:
+def reject_trivial(full: Sequence[LossCurve]) -> None:
+    """Raise `NoAnswerError` if the loss is zero after a few steps."""
+    if all(curve.is_zero_by(EARLY_FRACTION / 2) for curve in full):
+        raise NoAnswerError(
+            "the loss is zero after a few steps, so all algorithms would tie: check "
+            "that no input gives away the label, or set measure.target to run anyway"
+        )
+
+
+def doubt_task(full: Sequence[LossCurve], guess_loss: float) -> str:
     """Return a warning if the task looks impossible or trivial."""
     if np.median([curve.final for curve in full]) > (1 - MIN_FALL) * guess_loss:
         return (

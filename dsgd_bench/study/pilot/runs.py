@@ -1,30 +1,44 @@
-"""The pilot's runs: one rank that takes the steps of all-reduce on the reference size.
+"""The pilot's runs, in which one rank takes the steps of all-reduce.
 
 They depend on neither the sizes, the algorithms nor the conditions of the study.
 """
 
 import math
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import networks, read_study, sweep
 from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells.protocols import SMALL_RATIO, Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.config.sweep import Table
-from dsgd_bench.problems.base import extras_of
+from dsgd_bench.problems.base import Problem, extras_of
 from dsgd_bench.problems.datafiles.settings import is_regression
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
-from dsgd_bench.spec.trial import BudgetSpec, ShardsSpec, Study, Trial
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    MeasureSpec,
+    ShardsSpec,
+    Study,
+    Trial,
+)
 from dsgd_bench.study import durations, plan, search_runs, simulation
 from dsgd_bench.study.pilot import rules
 from dsgd_bench.study.pilot.rules import LossCurve
+from dsgd_bench.study.stacked import runs as stacked_runs
+from dsgd_bench.study.stacked.curves import Curve
+from dsgd_bench.study.stacked.grid_search import GridResult
+from dsgd_bench.study.stacked.problem import Run
 from dsgd_bench.trace import merging
 
 SHORT_INTERVALS, FULL_INTERVALS = 3, 25
@@ -32,6 +46,15 @@ SHORT_INTERVALS, FULL_INTERVALS = 3, 25
 
 NOMINAL_SECONDS = 0.001
 """Emulated time of a gradient, which has no effect on the losses."""
+
+ROW_SECONDS = 0.004
+"""The same for other algorithms, as in the shipped searches."""
+
+STACKED_SECONDS_PER_PARAMETER = 1e-8
+"""CPU time that a further model of a stack adds to a step of one rank."""
+
+CURVE_INTERVALS = 5
+"""A loss curve with this many intervals costs about as much as a stacked run's."""
 
 KEPT_KEYS = {
     "study": ("budget", "reference_ranks"),
@@ -82,6 +105,106 @@ class PilotRuns:
     folder: Path
     machine: Machine | None = None
 
+    @property
+    def problem(self) -> Problem:
+        """The reference's problem."""
+        return plan.build_problem(self.reference)
+
+    @property
+    def is_stacked(self) -> bool:
+        """Whether further seeds are cheap."""
+        is_batched = self.machine is None and _takes_global_batch(self.reference)
+        return is_batched and stacked_runs.can_stack(self.reference, self.problem)
+
+    @property
+    def budget_epochs(self) -> float:
+        """The reference's budget."""
+        reference = self.reference
+        steps = plan.estimate_cost(reference).max_steps or resolve.BUDGET_STEPS
+        return steps * reference.ranks * reference.step_batch / self.problem.samples
+
+    def list_seeds(self, stacked: int, unstacked: int) -> list[int]:
+        """Return the first seeds of searches; their number depends on `is_stacked`."""
+        count = stacked if self.is_stacked else unstacked
+        return [search_runs.FIRST_SEARCH_SEED + index for index in range(count)]
+
+    def with_target(self, loss: float | None) -> "PilotRuns":
+        """Return the runs with a target loss, or without any target."""
+        given = self.reference.measure
+        measure = MeasureSpec(
+            target_loss=loss, sample=given.sample, average_window=given.average_window
+        )
+        return replace(self, reference=structs.replace(self.reference, measure=measure))
+
+    def train_baseline(
+        self, batches: int, epochs: float, runs: Sequence[Run], **options: Any
+    ) -> list[Curve]:
+        """Train with `batches` of a worker in each step; see `stacked.runs.train`."""
+        trial = self._build_search_trial(1, batches, epochs)
+        if self.machine is None:
+            return stacked_runs.train(trial, runs, **options)
+        return [self._launch(trial, run, self.machine) for run in runs]
+
+    def build_row(self, row: Search, algorithm: AlgorithmSpec) -> Trial:
+        """Return the simulated trial of a row, on links with its transfer ratio."""
+        trial = self._build_search_trial(row.ranks, row.accumulation, row.budget)
+        seconds = ROW_SECONDS * row.accumulation / trial.compute.accumulation
+        network = networks.resolve_network("ethernet-10", row.ranks)
+        transfer_seconds = (row.transfer_ratio or SMALL_RATIO) * ROW_SECONDS
+        nbytes = round(transfer_seconds * network.inter_node.bandwidth / 8)
+        return structs.replace(
+            trial,
+            algorithm=algorithm,
+            compute=structs.replace(trial.compute, seconds=seconds),
+            network=structs.replace(network, wire_bytes=nbytes),
+        )
+
+    def summarize(
+        self,
+        kind: str,
+        ranks: int,
+        accumulation: int,
+        result: GridResult,
+        budget: float,
+    ) -> Search:
+        """Return the row for the result of a search."""
+        best, outcomes = result.best, result.outcomes
+        epochs = [curve.epochs[-1] for outcome in outcomes for curve in outcome.curves]
+        samples = sum(epochs) * self.problem.samples
+        return Search(
+            kind,
+            ranks,
+            accumulation,
+            transfer_ratio=0.0,
+            lr=best.lr,
+            momentum=best.momentum,
+            budget=budget,
+            epochs=best.median,
+            spread=best.spread,
+            at_edge=result.at_edge,
+            candidates=len(outcomes),
+            diverged=sum(outcome.curves[0].has_diverged for outcome in outcomes),
+            seeds=len(best.curves),
+            runs=len(epochs),
+            gradients=round(samples / self.reference.problem.batch),
+            rule=ALGORITHMS[kind].rule,
+        )
+
+    def estimate_stacks(
+        self, trial: Trial | None, simulations: int, runs: int
+    ) -> float | None:
+        """Return the CPU time of some runs of a trial, by default of the reference."""
+        trial = trial or self._build_trial(1.0, 1)
+        measure = structs.replace(trial.measure, snapshots=CURVE_INTERVALS)
+        trial = structs.replace(trial, measure=measure)
+        seconds = durations.estimate_trial(trial, is_search=True)
+        if seconds is None or runs == simulations:
+            return seconds and simulations * seconds
+        steps = trial.ranks * (plan.estimate_cost(trial).max_steps or 0)
+        further = steps * self.problem.dimension * STACKED_SECONDS_PER_PARAMETER
+        further += CURVE_INTERVALS * durations.estimate_evaluation(trial)
+        return simulations * seconds + (runs - simulations) * further
+
     def train(
         self, lr: float, length: float, seed_index: int, *, is_alone: bool = False
     ) -> LossCurve:
@@ -126,23 +249,64 @@ class PilotRuns:
         optimizer = scale_optimizer(
             structs.replace(reference, optimizer=given), reference.ranks
         )
-        problem = structs.replace(reference.problem, shards=ShardsSpec())
-        compute = reference.compute
-        if _takes_global_batch(reference):
-            problem = structs.replace(problem, batch=problem.batch * workers)
-        else:
-            micro_batches = compute.accumulation * workers
-            compute = structs.replace(compute, accumulation=micro_batches)
         steps = plan.estimate_cost(reference).max_steps or resolve.BUDGET_STEPS
         intervals = SHORT_INTERVALS if is_alone or length < 1 else FULL_INTERVALS
-        trial = structs.replace(
-            reference,
-            ranks=1,
-            problem=problem,
-            compute=compute,
+        batches = workers * reference.compute.accumulation
+        return structs.replace(
+            self._resize(1, batches, workers),
             optimizer=optimizer,
             budget=BudgetSpec(steps=math.ceil(steps * length)),
             measure=structs.replace(reference.measure, snapshots=intervals),
+        )
+
+    def _build_search_trial(self, ranks: int, batches: int, epochs: float) -> Trial:
+        reference = self.reference
+        is_sgd = reference.optimizer.kind == "sgd"
+        optimizer = structs.replace(
+            reference.optimizer, nesterov=is_sgd, reference_batch=0
+        )
+        most_samples = self.problem.samples // ranks
+        if reference.problem.kind == "torch":
+            most_samples = min(most_samples, MAX_TORCH_BATCH)
+        fits = batches * reference.problem.batch <= most_samples
+        trial = self._resize(ranks, batches, batches if fits else 1)
+        return structs.replace(
+            trial, optimizer=optimizer, budget=BudgetSpec(epochs=epochs)
+        )
+
+    def _launch(self, trial: Trial, run: Run, machine: Machine) -> Curve:
+        trial = structs.replace(
+            trial,
+            seed=run.seed,
+            optimizer=structs.replace(
+                trial.optimizer, lr=run.lr, momentum=run.momentum
+            ),
+            measure=structs.replace(trial.measure, snapshots=FULL_INTERVALS),
+        )
+        with search_runs.launch(trial, machine, self.folder) as trace:
+            epochs = trace["copy_steps"][0] * trial.step_batch / self.problem.samples
+            losses, margins = (
+                trace["loss_of_mean"],
+                average_margins(trial.measure, trace),
+            )
+            curve = Curve(error=float(trace["loss_error"][-1]))
+        for point in zip(epochs, losses, margins, strict=True):
+            curve.add(*map(float, point))
+        return curve
+
+    def _resize(self, ranks: int, batches: int, merged: int) -> Trial:
+        """Return a trial with `batches` per rank, of which a pass may take `merged`."""
+        reference = self.reference
+        if not _takes_global_batch(reference):
+            merged = 1
+        batch = reference.problem.batch * merged
+        trial = structs.replace(
+            reference,
+            ranks=ranks,
+            problem=structs.replace(
+                reference.problem, shards=ShardsSpec(), batch=batch
+            ),
+            compute=structs.replace(reference.compute, accumulation=batches // merged),
         )
         if self.machine is not None:
             return trial
@@ -160,7 +324,7 @@ def _takes_global_batch(trial: Trial) -> bool:
     if trial.compute.device != "cpu" or spec.batch * trial.ranks > MAX_TORCH_BATCH:
         return False
     problem: Any = plan.build_problem(trial)
-    return problem.dimension <= MAX_TORCH_PARAMETERS and not problem.has_buffers
+    return problem.dimension <= MAX_TORCH_PARAMETERS and not problem.updates_buffers
 
 
 @np.errstate(all="ignore")  # divergence is a valid result

@@ -158,6 +158,7 @@ def write_fingerprints():
 
 def write_pilot_record():
     standard_results.record_pilot()
+    standard_results.record_pilot_rows()
     return {"record of a pilot": files("results/study/pilot/*.json")}
 
 

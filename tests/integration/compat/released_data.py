@@ -89,7 +89,10 @@ OTHER_FORMATS = {
         5: ("checkpoint-6", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
-    "record of a pilot": {1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json")},
+    "record of a pilot": {
+        1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json"),
+        2: ("pilot-2", "results/study/pilot/d2f2e6218b0b6108.json"),
+    },
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },

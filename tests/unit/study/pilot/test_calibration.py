@@ -202,7 +202,8 @@ def test_a_copied_or_random_label_is_named(is_class, column, message):
     values = np.random.default_rng(0).normal(size=(4000, 4))
     rows = (values > 0 if is_class else values)[:, [0, 1, 2, column]]
     np.savetxt("mine.csv", rows, "%g", ",", header="a,b,c,price", comments="")
-    study, lines = read_study("sweep", ["problem.file=mine.csv"]), []
+    changes = "problem.file=mine.csv", "algorithm.kind=allreduce"
+    study, lines = read_study("sweep", changes), []
     try:
         calibrate(study, PilotSetup(Path("results"), announce=lines.append))
     except ConfigError as error:

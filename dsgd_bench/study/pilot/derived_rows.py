@@ -1,0 +1,72 @@
+"""The settings of every row for a user's problem, from all-reduce's and the digits'.
+
+A row keeps the momentum of its shipped search. Its rate and its budget keep their ratio
+to those of all-reduce with the same global batch. The ratios of the rates hold only for
+SGD; another optimizer gets all-reduce's rate, which ``optimizer.scaling`` then adapts.
+"""
+
+import math
+from collections.abc import Iterable, Sequence
+
+from msgspec import structs
+
+from dsgd_bench.config.cells.protocols import CURRENT, Search
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.spec.trial import OptimizerSpec
+
+
+def count_batches(row: Search) -> int:
+    """Return the number of the workers' batches in a step."""
+    return row.ranks * row.accumulation
+
+
+def find_nearest(rows: Iterable[Search], batches: int) -> Search:
+    """Return the row with the nearest global batch."""
+    return min(rows, key=lambda row: abs(math.log(count_batches(row) / batches)))
+
+
+def find_shipped_baseline(batches: int) -> Search:
+    """Return all-reduce's shipped search with the nearest global batch."""
+    rows = (row for row in CURRENT.read_searches() if row.kind == BASELINE)
+    return find_nearest(rows, batches)
+
+
+def find_momentum(batches: int, optimizer: OptimizerSpec) -> float:
+    """Return all-reduce's momentum for a global batch."""
+    return find_shipped_baseline(batches).momentum if optimizer.kind == "sgd" else 0.0
+
+
+def guess_baseline(
+    batches: int, searched: Sequence[Search], optimizer: OptimizerSpec
+) -> Search:
+    """Return the settings with which the search of another global batch starts."""
+    shipped = structs.replace(
+        find_shipped_baseline(batches), ranks=1, accumulation=batches
+    )
+    return derive(shipped, searched, optimizer)
+
+
+def derive(
+    shipped: Search, searched: Sequence[Search], optimizer: OptimizerSpec
+) -> Search:
+    """Return a shipped row for the problem on which all-reduce was `searched`."""
+    own = find_nearest(searched, count_batches(shipped))
+    digits = find_shipped_baseline(count_batches(own))
+    if optimizer.kind == "sgd":
+        lr, momentum = own.lr * shipped.lr / digits.lr, shipped.momentum
+    else:
+        growth = count_batches(shipped) / count_batches(own)
+        lr, momentum = own.lr * math.sqrt(min(growth, 1)), 0.0
+    # A shipped budget follows the slowest seed, so the medians give the better ratio.
+    cost = min(shipped.epochs / digits.epochs, shipped.budget / digits.budget)
+    return structs.replace(
+        own,
+        kind=shipped.kind,
+        ranks=shipped.ranks,
+        accumulation=shipped.accumulation,
+        transfer_ratio=shipped.transfer_ratio,
+        lr=lr,
+        momentum=momentum,
+        budget=own.budget * cost,
+        epochs=own.epochs * shipped.epochs / digits.epochs,
+    )

@@ -1,0 +1,204 @@
+"""The pilot's simulations of algorithms other than all-reduce.
+
+A derived rate is checked on one size, and halved if it diverges. An algorithm without
+shipped searches is searched like them. Each result has its own record, so that adding a
+row to a study changes no other row.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.cells import searches
+from dsgd_bench.config.cells.protocols import CURRENT, SMALL_RATIO, Search
+from dsgd_bench.config.standard.benchmark_forms import BASELINE
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.own_batch import ACCUMULATION
+from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, Study, Trial
+from dsgd_bench.study.pilot import derived_rows
+from dsgd_bench.study.pilot.runs import PilotRuns
+from dsgd_bench.study.stacked import grid_search
+from dsgd_bench.study.stacked.curves import Curve
+from dsgd_bench.study.stacked.grid_search import GridResult, Outcome
+from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.runs import can_stack, check_mixing, train
+
+CHECKED_RANKS, CHECKED_ACCUMULATION = 8, 4
+"""The size of a check, and its accumulation for the forms of large messages."""
+
+HALVINGS = 3
+MAX_SEARCHED_RANKS = 64
+
+START_RATE_FACTOR, BUDGET_FACTORS = 0.7, (1.5, 4.0)
+"""An added algorithm's first rate and its budgets, as multiples of all-reduce's."""
+
+
+@dataclass(frozen=True)
+class RowTask:
+    """A row with provisional settings, and the trial that simulates it."""
+
+    runs: PilotRuns
+    row: Search
+    trial: Trial
+
+    @property
+    def is_search(self) -> bool:
+        """Whether the row is an added algorithm's, and not a derived one."""
+        return bool(self.row.protocol)
+
+    def estimate_seconds(self) -> float | None:
+        """Return the typical CPU time."""
+        if self.is_search:
+            simulations, runs = (5, 60) if self._is_stacked else (18, 18)
+        else:
+            simulations, runs = 1, 16 if self._is_stacked else 1
+        return self.runs.estimate_stacks(self.trial, simulations, runs)
+
+    def run(self) -> Search:
+        """Return the row with its final settings."""
+        result, budget = self._search() if self.is_search else self._check()
+        if result.best.median < math.inf:
+            budget = max(budget, result.best.budget)
+        row = self.row
+        found = self.runs.summarize(
+            row.kind, row.ranks, row.accumulation, result, budget
+        )
+        return structs.replace(
+            found, transfer_ratio=row.transfer_ratio, protocol=row.protocol
+        )
+
+    @property
+    def _is_stacked(self) -> bool:
+        return can_stack(self.trial, self.runs.problem)
+
+    def _check(self) -> tuple[GridResult, float]:
+        """Take the highest of the halved rates with the fewest failures."""
+        seeds, lr, momentum = (
+            self.runs.list_seeds(16, 1),
+            self.row.lr,
+            self.row.momentum,
+        )
+        runs = [Run(lr, momentum, seed) for seed in seeds]
+        curves = train(self.trial, runs, find_end=_find_end_of_check)
+        outcomes = [Outcome(lr, momentum, curves)]
+        if any(_count_failures(outcomes[0])):
+            halved = [(lr / 2**count, momentum) for count in range(1, 1 + HALVINGS)]
+            outcomes += grid_search.compare(partial(train, self.trial), halved, seeds)
+        best = min(outcomes, key=_count_failures)
+        budget = self.row.budget * (2 if best.median == math.inf else 1)
+        return GridResult(best, outcomes, at_edge=False), budget
+
+    def _search(self) -> tuple[GridResult, float]:
+        start = self.row.lr, self.row.momentum
+        seeds = self.runs.list_seeds(8 if self._is_stacked else 2, 2)
+        split = math.ceil(len(seeds) / 4)
+        momenta = grid_search.MOMENTA if self.trial.optimizer.kind == "sgd" else (0.0,)
+        may_mix = check_mixing(self.trial, Run(start[0] / 4, start[1], seeds[0]))
+        for factor in BUDGET_FACTORS:
+            budget = self.row.budget * factor / BUDGET_FACTORS[0]
+            trial = structs.replace(self.trial, budget=BudgetSpec(epochs=budget))
+            simulate = partial(train, trial, may_mix=may_mix)
+            result = grid_search.search_grid(
+                simulate, start, seeds[:split], seeds[split:], momenta
+            )
+            start = result.best.lr, result.best.momentum
+            if result.best.median < math.inf:
+                break
+        return result, budget
+
+
+def _find_end_of_check(curves: Sequence[Curve]) -> float:
+    if any(curve.losses and curve.losses[-1] == math.inf for curve in curves):
+        return 0.0
+    return max(curve.crossing for curve in curves)
+
+
+def _count_failures(outcome: Outcome) -> tuple[int, int]:
+    """Return the diverged runs, and the misses beyond those that chance explains."""
+    diverged = sum(curve.has_diverged for curve in outcome.curves)
+    missed = outcome.crossings.count(math.inf) - len(outcome.curves) // 8
+    return diverged, max(0, missed)
+
+
+def list_tasks(
+    study: Study, runs: PilotRuns, derived: Sequence[Search]
+) -> list[RowTask]:
+    """Return the checks and searches for a study; the digits have no `derived` rows."""
+    baselines = [r for r in derived or CURRENT.read_searches() if r.kind == BASELINE]
+    tasks = {}
+    for trial in study.trials:
+        if not searches.takes_pilot_row(trial, runs.reference.optimizer.kind):
+            continue
+        if searches.is_added(trial):
+            row, algorithm = _guess_added_row(trial, baselines), _without_form(trial)
+        else:
+            nearest = searches.find_search(trial, CURRENT, derived)
+            if not (nearest and (checked := find_checked_row(nearest, derived))):
+                continue
+            row, facts = checked, ALGORITHMS[checked.kind]
+            settings = {key: default for key, (_, default) in facts.settings.items()}
+            settings |= CURRENT.settings.get(row.kind, {})
+            algorithm = AlgorithmSpec(row.kind, settings, facts.rule)
+        if row not in tasks and row.ranks * trial.problem.batch <= runs.problem.samples:
+            tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm))
+    return list(tasks.values())
+
+
+def find_checked_row(row: Search, derived: Sequence[Search]) -> Search | None:
+    """Return the row whose check holds for `row`, if it needs one."""
+    facts = ALGORITHMS[row.kind]
+    if row.kind == BASELINE or facts.control or row.ranks <= 2:
+        return None
+    own = [other for other in derived if other.kind == row.kind]
+    has_plain_form = any(other.ranks == 1 for other in own)
+    is_plain = (
+        has_plain_form and row.accumulation == 1 and row.transfer_ratio <= SMALL_RATIO
+    )
+    form = CHECKED_RANKS, 1 if is_plain else CHECKED_ACCUMULATION
+    matching = [other for other in own if (other.ranks, other.accumulation) == form]
+    reaching = [other for other in matching if other.epochs < math.inf]
+    choose = min if is_plain else max
+    return choose(reaching, key=lambda other: other.transfer_ratio, default=None)
+
+
+def apply_checks(
+    derived: Sequence[Search], results: dict[Search, Search]
+) -> list[Search]:
+    """Return the rows with the factors by which checks changed rates and budgets."""
+    rows = []
+    for row in derived:
+        lr, budget = row.lr, row.budget
+        if (before := find_checked_row(row, derived)) and before in results:
+            lr *= results[before].lr / before.lr
+            budget *= results[before].budget / before.budget
+        rows.append(structs.replace(row, lr=lr, budget=budget))
+    return rows
+
+
+def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
+    ranks, count = min(trial.ranks, MAX_SEARCHED_RANKS), trial.compute.accumulation
+    baseline = derived_rows.find_nearest(baselines, ranks * count)
+    ratio = SMALL_RATIO
+    if trial.compute.parameters:
+        ratio = searches.ASSUMED_RATIOS.get(count, searches.SLOWEST_RATIO)
+    return structs.replace(
+        baseline,
+        kind=trial.algorithm.kind,
+        ranks=ranks,
+        accumulation=count,
+        transfer_ratio=ratio,
+        lr=START_RATE_FACTOR * baseline.lr,
+        budget=BUDGET_FACTORS[0] * baseline.budget,
+        protocol=searches.identify_settings(trial),
+    )
+
+
+def _without_form(trial: Trial) -> AlgorithmSpec:
+    settings = dict(trial.algorithm.settings)
+    for key in (ACCUMULATION, communication.KEY):
+        settings.pop(key, None)
+    return structs.replace(trial.algorithm, settings=settings)

@@ -1,0 +1,190 @@
+"""The sweep's pilot, which gives each row its own rate."""
+
+import inspect
+import math
+from pathlib import Path
+
+import numpy as np
+import pytest
+from msgspec import structs
+
+from dsgd_bench.algorithms import adpsgd
+from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.cells.protocols import CURRENT
+from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, rules
+from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate, find_record
+from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.stacked.curves import Curve
+from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.runs import train
+from tests.support.studies.tuning_studies import ids
+
+OWN = "problem.hidden=[4]"
+SMALL = "study.ranks=8", "slowdown.kind=none"
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def limits(monkeypatch):
+    """Let all-reduce need half the digits' rates; return the stable rates by kind."""
+    stable_rates = {}
+
+    def search(*_, **__):
+        rows = map(derived_rows.find_shipped_baseline, (8, 16, 32, 64))
+        halved = [structs.replace(row, lr=row.lr / 2, protocol="") for row in rows]
+        return baseline.Baseline(0.5, halved)
+
+    def simulate(trial, runs, **_):
+        curves = [Curve([0.0], [1.0], [0.5]) for _ in runs]
+        limit = stable_rates.get(trial.algorithm.kind, math.inf)
+        for run, curve in zip(runs, curves, strict=True):
+            curve.add(1.0, 0.5, 0.0)
+            if run.lr > limit and run.seed == runs[0].seed:
+                curve.add(2.0, math.nan, math.nan)
+        return curves
+
+    monkeypatch.setattr(baseline, "search_baseline", search)
+    monkeypatch.setattr(other_rows, "train", simulate)
+    return stable_rates
+
+
+def calibrated(*changes, announce=lambda _: None):
+    setup = PilotSetup(Path("results"), announce=announce)
+    return calibrate(read_study("sweep", changes), setup)
+
+
+def by_kind(study):
+    return {trial.algorithm.kind: trial for trial in study.trials}
+
+
+@pytest.mark.usefixtures("limits")
+def test_every_cell_keeps_the_momentum_and_the_ratio_of_the_digits():
+    def list_cells(study):
+        trials = networks.with_simulated_network(study).trials
+        return {repr((t.ranks, t.algorithm, t.slowdown)): t for t in trials}
+
+    digits, own = list_cells(read_study("sweep")), list_cells(calibrated(OWN))
+    assert len(digits.keys() & own.keys()) > 50
+    for cell in digits.keys() & own.keys():
+        applied, shipped = (
+            scale_optimizer(own[cell], own[cell].ranks),
+            digits[cell].optimizer,
+        )
+        assert applied.lr == pytest.approx(shipped.lr / 2, rel=0.01)
+        assert (applied.momentum, applied.nesterov) == (
+            shipped.momentum,
+            shipped.nesterov,
+        )
+        assert set(own[cell].origins.values()) == {"pilot"}
+
+
+def test_only_a_rate_that_diverges_on_a_seed_is_halved(limits):
+    digits, lines = by_kind(read_study("sweep", SMALL)), []
+    limits["dasgd"] = digits["dasgd"].optimizer.lr / 6
+    for kind, trial in by_kind(calibrated(OWN, *SMALL, announce=lines.append)).items():
+        expected = digits[kind].optimizer.lr / (8 if kind == "dasgd" else 2)
+        assert trial.optimizer.lr == pytest.approx(expected, rel=0.01)
+    assert "dasgd was unstable, and gets 1/4 of its derived rate." in lines
+
+
+def test_a_wider_study_keeps_the_earlier_trials(limits):
+    limits["sgp"] = 0.02
+    narrow = calibrated(OWN, *SMALL, "algorithm.kind=sgp")
+    limits["sgp"] = 0.01  # a second check would choose another rate
+    assert set(ids(narrow.trials)) < set(ids(calibrated(OWN, "study.ranks=4,8").trials))
+
+
+@pytest.mark.usefixtures("limits")
+def test_adam_gets_the_rate_of_all_reduce_and_no_momentum():
+    trials = by_kind(calibrated("optimizer.kind=adamw", *SMALL))
+    gossip, common = (scale_optimizer(trials[kind], 8) for kind in ("sgp", "allreduce"))
+    assert gossip.lr == pytest.approx(math.sqrt(8) * common.lr)
+    assert (gossip.momentum, gossip.nesterov) == (0, False)
+
+
+@pytest.mark.usefixtures("limits")
+@pytest.mark.parametrize(
+    ("key", "stored"),
+    [
+        ("study.budget.epochs", "budget.epochs"),
+        ("measure.target.loss", "measure.target.loss"),
+        ("optimizer.momentum", "optimizer.momentum"),
+        ("algorithm.optimizer.lr", "optimizer.lr"),
+        ("algorithm.optimizer.momentum", "optimizer.momentum"),
+    ],
+)
+def test_no_row_replaces_a_written_value(key, stored, monkeypatch):
+    monkeypatch.setattr(rules, "choose", lambda *_, **__: rules.Choice(0.1, 0.5))
+    trials = calibrated(OWN, *SMALL, f"{key}=0.7").trials
+    assert {trial.flat()[stored] for trial in trials} == {0.7}
+
+
+def test_variants_share_the_easiest_target_and_the_lowest_rate(monkeypatch):
+    choices = [rules.Choice(0.1, 0.3), rules.Choice(0.2, 0.6)]
+    monkeypatch.setattr(rules, "choose", lambda *_, **__: choices.pop())
+    trials = calibrated(*SMALL, "problem.regularization=0.01,0.02").trials
+    assert {(t.optimizer.lr, t.measure.target_loss) for t in trials} == {(0.1, 0.6)}
+
+
+@pytest.mark.parametrize("edge", [0.3, 1.0, 6.0])
+def test_the_chosen_rate_is_not_next_to_one_that_diverges(edge):
+    def score(rates):
+        return [1 / rate if rate <= edge else math.inf for rate in rates]
+
+    assert edge / 1.4**2 < baseline.search_rate(score, 1.1) <= edge / 1.4
+
+
+@pytest.mark.parametrize(("slowest", "expected"), [(1.1, 1 / 11), (2.0, 2 / 14)])
+def test_the_target_is_the_median_loss_unless_a_seed_is_slow(slowest, expected):
+    epochs = np.arange(19.0)
+    curves = [Curve(epochs, scale / (1 + epochs)) for scale in (0.9, 1.0, slowest)]
+    assert baseline.choose_target(curves, 1.0) == pytest.approx(expected, rel=0.01)
+
+
+@pytest.mark.slow
+def test_new_seeds_reach_the_target_which_can_be_pasted():
+    changes = OWN, *SMALL, "algorithm.kind=sgp"
+    study = calibrated(*changes)
+    (trial,) = networks.with_simulated_network(study).trials
+    runs = [
+        Run(trial.optimizer.lr, trial.optimizer.momentum, seed) for seed in range(8)
+    ]
+    assert sum(curve.crossing < math.inf for curve in train(trial, runs)) >= 7
+    pasted = calibrated(*changes, f"measure.target.loss={trial.measure.target_loss}")
+    assert ids(pasted.trials) == ids(study.trials)
+
+
+@pytest.mark.slow
+def test_a_plug_in_copy_of_ad_psgd_needs_as_few_epochs():
+    Path("mine.py").write_text(inspect.getsource(adpsgd).replace('"adpsgd"', '"mine"'))
+    changes, lines = (*SMALL, "algorithm.kind=mine.py:adpsgd"), []
+    (trial,) = calibrated(*changes, announce=lines.append).trials
+    (line,) = lines
+    assert "searching the rates of" in line
+    assert "; about " in line
+    (row,) = find_record(read_study("sweep", changes), Path("results")).searches
+    (shipped,) = (
+        r for r in CURRENT.read_searches() if (r.kind, r.ranks) == ("adpsgd", 8)
+    )
+    assert row.epochs == pytest.approx(shipped.epochs, rel=0.15)
+    assert (trial.optimizer.lr, trial.origins["rate"]) == (row.lr, "searched")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_search_run_on_mpi_equals_the_simulated_one():
+    (trial,) = list_references(read_study("sweep"))
+    (measured,), (simulated,) = (
+        PilotRuns(trial, Path("runs"), machine).train_baseline(
+            8, 2.5, [Run(0.1, 0.9, 1)]
+        )
+        for machine in (Machine(), None)
+    )
+    assert measured.losses[-1] == pytest.approx(simulated.losses[-1], rel=1e-3)
+    assert measured.crossing == pytest.approx(simulated.crossing, rel=0.03)
