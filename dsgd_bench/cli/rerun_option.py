@@ -42,6 +42,19 @@ def add_rerun_disturbed_option(command: argparse.ArgumentParser) -> None:
     )
 
 
+def take_recorded_rounds(study: "Study", arguments: argparse.Namespace) -> "Study":
+    """Turn off the options that add repeats, and add those that they have requested.
+
+    Deciding anew could run trials that were never disturbed.
+    """
+    from dsgd_bench.trace import command_record
+
+    if not (arguments.confirm or getattr(arguments, "until_significant", None)):
+        return study
+    arguments.confirm, arguments.until_significant = False, None
+    return command_record.with_recorded_repeats(study, arguments.results / study.name)
+
+
 def select_for_run(
     study: "Study", machine: "Machine", results: Path, rank_nodes: Sequence[str] = ()
 ) -> "Study":

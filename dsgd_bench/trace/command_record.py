@@ -252,6 +252,18 @@ def list_lines(folder: Path, ids: Collection[str]) -> list[str]:
     return lines[::-1] if is_repeatable and not remaining else []
 
 
+def with_recorded_repeats(study: Study, folder: Path) -> Study:
+    """Return a study with every repeat that was requested of its configurations."""
+    examples = {_identify_configuration(trial): trial for trial in study.trials}
+    trials = {trial_id(trial): trial for trial in study.trials}
+    for command in read(folder):
+        for entry in command.configurations:
+            if example := examples.get(_identify_configuration(entry.trial)):
+                for trial in Configuration(example, entry.runs).list_trials():
+                    trials.setdefault(trial_id(trial), trial)
+    return structs.replace(study, trials=tuple(trials.values()))
+
+
 def is_latest(folder: Path, ids: Collection[str]) -> bool:
     """Return whether no command was recorded after the one that has these trials."""
     commands = read(folder)

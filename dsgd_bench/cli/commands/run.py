@@ -28,6 +28,7 @@ from dsgd_bench.cli.rerun_option import (
     select_for_run,
     set_aside_disturbed,
     set_aside_legacy,
+    take_recorded_rounds,
 )
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
@@ -139,6 +140,7 @@ def execute(arguments: argparse.Namespace) -> int:
     print_data_assumptions(study)
     study = adoption.adopt(study, arguments.results)
     if arguments.rerun_disturbed:
+        study = take_recorded_rounds(study, arguments)
         study = select_for_run(study, machine, arguments.results)
 
     def run_all(study: "Study") -> "StudyOutcome":
@@ -183,7 +185,7 @@ def _record_pending(
     if arguments.trials and not study.tables:  # a job's snapshot
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
-    if arguments.rerun_disturbed and not command_record.adds_repeats(study):
+    if arguments.rerun_disturbed:
         return pending.pruned(arguments.results / study.name)
     if arguments.trials:
         pending.record_command(study, arguments.results, is_subset=True)
@@ -250,6 +252,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
         study, machine = _read_inputs_in_job(arguments, fabric)
         study = _adopt_earlier_results(study, arguments.results, fabric)
         if arguments.rerun_disturbed:
+            study = take_recorded_rounds(study, arguments)
             study = _select_disturbed(study, machine, arguments.results, fabric)
 
         def run_all(study: "Study") -> "StudyOutcome":

@@ -25,6 +25,7 @@ from dsgd_bench.cli.rerun_option import (
     add_rerun_legacy_option,
     format_command_line,
     select_for_submit,
+    take_recorded_rounds,
 )
 from dsgd_bench.cli.save_option import add_save_models_option
 from dsgd_bench.cli.study_input import (
@@ -100,7 +101,7 @@ def execute(arguments: argparse.Namespace) -> int:
     machine, results = submission.machine, submission.results
     study = adoption.adopt(submission.study, results, record=not arguments.dry_run)
     if arguments.rerun_disturbed:
-        study = select_for_submit(study, submission)
+        study = select_for_submit(take_recorded_rounds(study, arguments), submission)
     submission = replace(submission, study=study)
     if arguments.confirm:
         submission = _request_confirmation(submission)

@@ -9,7 +9,11 @@ from msgspec import structs
 from dsgd_bench import config
 from dsgd_bench.batch.groups import Submission
 from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.rerun_option import select_for_run, select_for_submit
+from dsgd_bench.cli.rerun_option import (
+    select_for_run,
+    select_for_submit,
+    take_recorded_rounds,
+)
 from dsgd_bench.config import shipped
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -18,6 +22,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation
 from dsgd_bench.study.reuse import disturbed_trials
+from dsgd_bench.trace import pending
 
 STUDY = """\
 study = { ranks = 4, budget = { steps = 8 }, repeats = 3 }
@@ -57,6 +62,18 @@ def test_a_trial_without_a_result_is_run_only_if_it_was_set_aside(study):
     assert select_for_run(study, Machine(), RESULTS, "ccdd").trials == selected.trials
     with pytest.raises(ConfigError, match="it ran on 2 nodes"):
         select_for_run(study, Machine(), RESULTS)
+
+
+@pytest.mark.parametrize(("confirm", "repeats"), [(True, None), (False, 9)])
+def test_earlier_rounds_are_included_and_no_new_one_begins(study, confirm, repeats):
+    first = config.read_study("tiny.toml", ["study.repeats=1"])
+    further = tuple(trial for trial in study.trials if trial.repeat)
+    for part in first, structs.replace(first, trials=further):
+        pending.record(part, RESULTS)
+    given = SimpleNamespace(confirm=confirm, until_significant=repeats, results=RESULTS)
+    whole = take_recorded_rounds(first, given)
+    assert set(map(trial_id, whole.trials)) == set(map(trial_id, study.trials))
+    assert (given.confirm, given.until_significant) == (False, None)
 
 
 @pytest.mark.usefixtures("study")
