@@ -210,11 +210,22 @@ def evaluate(
             smooth=settings.measure.average_window > 0,
         )
         ends, start = set(curve), 0
-        for point in points:
+        if settings.measure.average_window:
+            start = _find_search_start(evaluator, curve).number
+        for point in points[start:]:
             if not search.done and (point in ends or search.ends_block(point)):
                 search.advance(points[start : point.number + 1])
                 start = point.number
     return evaluator.results()
+
+
+def _find_search_start(
+    evaluator: "_SnapshotEvaluator", curve: Sequence[EvaluationPoint]
+) -> EvaluationPoint:
+    """Return the point halfway to a smooth curve's crossing, unless workers lead."""
+    met = np.flatnonzero(np.array(evaluator.average_margins(curve)) <= 0.0)
+    halfway = curve[(met[0] if met.size else len(curve)) // 2]
+    return halfway if evaluator.worker_margins([halfway])[0] > 0.0 else curve[0]
 
 
 def local_losses(results: Sequence[Evaluation]) -> list[float]:

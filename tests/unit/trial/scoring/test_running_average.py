@@ -177,3 +177,15 @@ def test_the_memory_demand_includes_the_average_but_no_ballast():
 
     assert count_vectors() == count_vectors(PLAIN) + 1
     assert count_vectors({"compute.parameters": 100_000}) == count_vectors(PLAIN)
+
+
+@pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "independent"])
+@pytest.mark.parametrize("target", [9.0, 2.2, 1.6])
+def test_snapshots_give_the_time_of_the_live_evaluation(kind, target, tmp_path):
+    changes = {"measure.target.loss": target, "measure.snapshots": 40}
+    study = make_study(kind, changes, {"study.budget.epochs": 12})
+    live, later = (
+        open_trace(run(study, tmp_path).trace).time_to_target.sustained
+        for run in (run_live, run_with_snapshots)
+    )
+    assert later.samples == pytest.approx(live.samples, rel=0.05)
