@@ -33,6 +33,8 @@ QUICK = (
     "unit/algorithms",
     "unit/analysis/metrics",
     "unit/analysis/selection",
+    "unit/analysis/test_confirmation.py",
+    "unit/analysis/test_ties.py",
     "unit/analysis/test_winners.py",
     "unit/config/test_forms.py",
     "unit/config/test_resolve.py",
