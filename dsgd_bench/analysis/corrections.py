@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from dsgd_bench.analysis.aggregation import RunGroup
+from dsgd_bench.analysis.emulated_model import find_emulated_model
 from dsgd_bench.analysis.metrics.gpu_path import has_nccl
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, start_time
@@ -17,6 +18,7 @@ from dsgd_bench.analysis.sweep_versions import read_version
 from dsgd_bench.config import shipped
 from dsgd_bench.host.environment import selects_libfabric
 from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.spec import communication
 from dsgd_bench.trace import revision
 
 NOT_COMPARABLE = "not comparable"
@@ -145,6 +147,26 @@ def _may_lack_overlap(run: RunMetrics) -> bool:
     return _communicates_on_mpi(run) and overlaps and not (has_other_path or has_thread)
 
 
+def _sends_sixteen_bits(run: RunMetrics) -> bool:
+    dtype = run.trial.factors.get(f"algorithm.{communication.KEY}")
+    return _communicates_on_mpi(run) and dtype in ("bfloat16", "float16")
+
+
+def _all_reduces_sixteen_bits_per_rank(run: RunMetrics) -> bool:
+    trial = run.trial
+    is_all_reduce = trial.facts is not None and trial.facts.traffic == "all-reduce"
+    shares_hosts = 1 < trial.nodes < trial.ranks // trial.ranks_per_worker
+    uses_messages = _sends_sixteen_bits(run) and not has_nccl(run)
+    return is_all_reduce and shares_hosts and uses_messages
+
+
+def _converts_sixteen_bits_on_host(run: RunMetrics) -> bool:
+    is_on_host = run.trial.factors.get("compute.device", "cpu") == "cpu"
+    model = find_emulated_model(run)
+    has_short_vectors = model is not None and model.is_throttled and model.hosts == 1
+    return _sends_sixteen_bits(run) and is_on_host and not has_short_vectors
+
+
 @cache
 def _read_first_searches() -> frozenset[str]:
     """Return the fingerprints of the searches that the sweep of 0.8.0 reuses."""
@@ -207,6 +229,18 @@ CORRECTIONS = (
         "releases up to 0.9.0 did not overlap the all-reduce with the gradient where"
         " RMA needed no progress thread, which slowed all-reduce and OD-SGD",
         _may_lack_overlap,
+        repaired_in=3,
+    ),
+    Correction(
+        "the 16-bit all-reduce of releases up to 0.9.0 did not sum within a node first,"
+        " which multiplied its traffic by the ranks per node",
+        _all_reduces_sixteen_bits_per_rank,
+        repaired_in=3,
+    ),
+    Correction(
+        "releases up to 0.9.0 converted 16-bit messages in separate passes, which about"
+        " doubled the arithmetic on CPUs",
+        _converts_sixteen_bits_on_host,
         repaired_in=3,
     ),
 )

@@ -57,6 +57,37 @@ def test_only_corrected_runs_are_not_compared(kind, settings, depends_on_rule, e
     assert bool(trends.legacy_warnings([history])) == is_corrected
 
 
+@pytest.mark.parametrize(
+    ("kind", "nodes", "settings", "faults"),
+    [
+        ("allreduce", 2, {}, 2),
+        ("allreduce", 8, {}, 1),
+        ("allreduce", 2, {"compute.device": "cuda"}, 1),
+        ("allreduce", 2, {"algorithm.communication_dtype": "float32"}, 0),
+        ("adpsgd", 2, {}, 1),
+        ("adpsgd", 2, {"compute.device": "cuda"}, 0),
+        ("adpsgd", 1, LINKS | {"compute.parameters": 10**6}, 0),
+    ],
+)
+def test_sixteen_bit_runs_of_0_9_are_not_compared(kind, nodes, settings, faults):
+    settings = {"algorithm.communication_dtype": "bfloat16"} | settings
+
+    def placed(seconds, provenance):
+        return tuple(
+            replace(run, trial=replace(run.trial, ranks=8, nodes=nodes))
+            for run in measured(kind, settings, seconds, provenance)
+        )
+
+    before, after = (
+        placed(1, {"emulation_rule": 2}),
+        placed(2, revision.describe("mpi")),
+    )
+    assert len(list(corrections.check_known_faults(before))) == faults
+    assert not list(corrections.check_known_faults(after))
+    comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
+    assert bool(comparison.regressions) == (not faults)
+
+
 def test_two_wrong_measurements_are_compared_with_a_warning():
     before, after = (measured("adpsgd", LINKS, seconds, {}) for seconds in (1, 2))
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
