@@ -314,6 +314,7 @@ def trial_info(
         random_slowdown=slowdown.random,
         tuning=trial.tuning,
         origins=trial.origins,
+        choice=trial.choice,
         applied=describe_applied(trial, algorithm) if algorithm else {},
         ranks_per_worker=trial.ranks_per_worker,
         nodes=trial.planned_nodes,

@@ -52,11 +52,15 @@ def name_label(label: str) -> str:
 def name_rows(entries: Sequence[Entry]) -> list[str]:
     """Return the name of the row of each configuration of one study.
 
-    Under one condition, only an algorithm's accumulations share a name. Names include
+    Under one condition, only an algorithm's forms share a name. Names include
     the learning rate and the warm-up only where these distinguish two rows, so that an
     algorithm whose settings follow the size or the condition has one row.
     """
     families: dict[str, dict[int, Entry]] = {}
+    open_kinds = {entry.trial.algorithm for entry in entries if _has_open_width(entry)}
+    entries = [
+        _without_width(x) if x.trial.algorithm in open_kinds else x for x in entries
+    ]
     for index, entry in enumerate(entries):
         families.setdefault(_find_family(entry.trial), {})[index] = entry
     short_labels: dict[int, str] = {}
@@ -73,6 +77,17 @@ def _remove_hashes(name: str) -> str:
     kind, at, _ = name.partition("@")
     prefix = "plug-in " if at and kind in list(ALGORITHMS) else ""
     return prefix + re.sub(r"@[0-9a-f]+", "", name)
+
+
+def _has_open_width(entry: Entry) -> bool:
+    choice = entry.trial.choice
+    return bool(choice and (len(choice.widths) > 1 or not choice.needs_probes))
+
+
+def _without_width(entry: Entry) -> Entry:
+    width = communication.sixteen_bit_dtype(entry.trial.settings)
+    parts = [part for part in entry.label.split(", ") if part != width]
+    return entry._replace(label=", ".join(parts))
 
 
 def _find_family(trial: TrialInfo) -> str:
@@ -124,10 +139,18 @@ def _describe_variant(entry: Entry) -> tuple[str, ...]:
 
 
 def _is_one_row(entries: Sequence[Entry]) -> bool:
-    """Return whether rivals under one condition differ only in their accumulation."""
+    """Return whether rivals under one condition differ only in their form."""
     conditions = {(x.case, x.trial.slowdown) for x in entries}
     methods = {(x.case, x.trial.slowdown, _describe_variant(x)) for x in entries}
-    forms = {(x.case, x.trial.slowdown, x.trial.accumulation) for x in entries}
+    forms = {
+        (
+            x.case,
+            x.trial.slowdown,
+            x.trial.accumulation,
+            x.trial.settings.get(communication.KEY),
+        )
+        for x in entries
+    }
     return len(methods) == len(conditions) and len(forms) == len(entries)
 
 

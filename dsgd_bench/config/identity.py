@@ -29,7 +29,10 @@ from dsgd_bench.spec.trial import AlgorithmSpec, ProblemSpec, Trial
 
 def trial_id(trial: Trial) -> str:
     """Return the trial's id: 12 hex digits of a hash of its non-default settings."""
-    trial = with_first_paths(trial.with_former_update())
+    trial = with_first_paths(trial.with_former_update().with_open_form())
+    if choice := trial.choice:
+        options = tuple(structs.replace(x, tuning=None) for x in choice.options)
+        trial = structs.replace(trial, choice=structs.replace(choice, options=options))
     trial = structs.replace(
         trial,
         sources={},  # pinned plug-in names already contain the source hashes

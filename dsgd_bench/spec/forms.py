@@ -10,6 +10,9 @@ from dsgd_bench.spec.trial import MAX_ACCUMULATION
 DROP_STRAGGLERS = "drop_stragglers"
 """The setting with which balanced all-reduce runs without the slow ranks."""
 
+PROBE_STEPS = 12
+"""Steps of a form's probe, after the warm-up of its algorithm."""
+
 Accumulation = Annotated[int, Meta(ge=1, le=MAX_ACCUMULATION)]
 
 
@@ -20,13 +23,16 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ----------
     accumulation : tuple of int
         The accumulations that every algorithm tries with large messages, and that
-        all-reduce tries with random delays.
+        all-reduce tries with random delays or, if it is balanced, a straggler.
     large_model : bool
         Whether the problem's own messages count as large, as those of
         ``compute.parameters`` do. The algorithms then overlap and send 16 bits.
     grow_budget : bool
         Whether an algorithm that accumulates k gradients gets √k times the epochs,
         samples or tokens. A searched budget does not grow.
+    probe : bool
+        Whether probes of a few steps choose each row's accumulation and number format
+        with large messages, so that the other forms are not trained.
     """
 
     accumulation: Annotated[
@@ -34,6 +40,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ] = (1, 2, 4)
     large_model: bool = False
     grow_budget: bool = False
+    probe: bool = False
 
 
 class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):

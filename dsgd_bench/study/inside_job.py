@@ -20,7 +20,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, outcomes, runner
+from dsgd_bench.study import allocation, form_probes, outcomes, runner
 from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, omitted
 from dsgd_bench.study.ranks import (
     rank_process,
@@ -94,6 +94,15 @@ def run_study_in_mpi_job(
     stopping.check_job_not_ended()
     with rank_process.progress_watchdog(fabric, machine.watchdog):
         shared_folder.check_in_job(results / study.name, fabric)
+
+    def run_probes(probes: Study, folder: Path) -> outcomes.StudyOutcome:
+        return run_study_in_mpi_job(probes, machine, folder, display, fabric)
+
+    def broadcast(decide: Callable[[], object]) -> object:
+        with rank_process.heartbeat_only_watchdog(fabric):
+            return fabric.gather(None if fabric.rank else decide())[0]
+
+    study = form_probes.choose_forms(study, results, run_probes, broadcast)
     is_benchmark = any(trial.benchmark for trial in study.trials)
     keeps_failures = is_benchmark and not policy.retries
     outcome = runner.begin_study(study, results, machine, keeps_failures=keeps_failures)

@@ -21,7 +21,7 @@ from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace import benchmark_record
-from dsgd_bench.trace.trials import TrialLocator
+from dsgd_bench.trace.trials import PROBES, TrialLocator
 
 if TYPE_CHECKING:
     from dsgd_bench.study.standard.pilot import Pilot
@@ -130,6 +130,7 @@ class StudyOutcome:
 
     def __post_init__(self) -> None:
         self.countdown.machine = self.machine
+        self.countdown.has_probes = self.folder.name == PROBES
 
     def is_settled(self, trial: Trial) -> bool:
         """Return whether a trial is finished, or has an omission that still holds."""

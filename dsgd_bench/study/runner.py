@@ -32,7 +32,7 @@ from dsgd_bench.io.trial_folder import NOT_RUN, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import lock, memory, results_folder
+from dsgd_bench.study import form_probes, lock, memory, results_folder
 from dsgd_bench.study.outcomes import (
     FINISHED,
     REUSED,
@@ -129,6 +129,11 @@ def run_study(
     TraceError
         If the results folder cannot be written.
     """
+    study = form_probes.choose_forms(
+        study,
+        results,
+        lambda probes, folder: run_study(probes, machine, folder, display, execute),
+    )
     outcome = begin_study(study, results, machine)
     outcome.has_helpers = helpers is not None
     outcome.countdown.processes += helpers.limit if helpers else 0
@@ -388,7 +393,7 @@ def decide(
         return Decision.ALREADY_FAILED  # even if its dead ranks have left a lease
     if failure or not acquired:
         return Decision.FORM_FAILED if acquired else Decision.LOCKED
-    if stopping.is_stop_due(job.machine.stop_margin):
+    if job.trial.is_open or stopping.is_stop_due(job.machine.stop_margin):
         return Decision.JOB_ENDING
     if pilot and pilot.is_pending(job.trial):
         return Decision.LOCKED

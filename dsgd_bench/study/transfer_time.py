@@ -37,6 +37,16 @@ def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> 
     return seconds
 
 
+def estimate_all_reduce(trial: Trial, machine: Machine) -> float:
+    """Return the seconds in which the links all-reduce the ballast in float32."""
+    one_host = memory.runs_on_this_host(machine) and not machine.slurm
+    seconds = 0.0
+    for links in _list_links(trial, machine, one_host=one_host):
+        transfers = 2 * (1 - 1 / len(set(links.hosts)))
+        seconds = max(seconds, transfers * 32 * trial.compute.parameters / links.rate)
+    return seconds
+
+
 def count_nodes(trial: Trial, machine: Machine) -> int:
     """Return the nodes of a trial; one for each rank if their size is unknown."""
     if trial.planned_nodes:

@@ -36,6 +36,9 @@ FOLDER_NAME_PATTERN = re.compile(r"[0-9a-f]{12}")
 SUPERSEDED = "_superseded"
 """Subfolder of a study for trials that were run again; read only if it is named."""
 
+PROBES = "_probes"
+"""Subfolder of a study for the probes of its forms; read only if it is named."""
+
 
 class TrialLocator:
     """Lookup of the trial folders of one study, including those of earlier versions.
@@ -177,7 +180,7 @@ def find(folder: Path) -> list[TrialFolder]:
             trial_paths.append(current)
         for entry in entries if depth else ():
             path = current / entry.name
-            if entry.name == SUPERSEDED or not path.is_dir():
+            if entry.name in (SUPERSEDED, PROBES) or not path.is_dir():
                 continue
             if path.is_symlink():
                 linked.append((path, SYMLINK_DEPTH if depth < 0 else depth - 1))

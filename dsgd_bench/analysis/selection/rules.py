@@ -229,7 +229,7 @@ def _list_matching(request: Request, latest: Request) -> list[Candidate]:
 def _without_other_links(
     candidates: Sequence[Candidate], selected: Sequence[Candidate]
 ) -> list[Candidate]:
-    """Drop the condition with large messages if its throttling has changed since."""
+    """Drop the large messages if their throttling or probing has changed since."""
     large = [x for x in selected if x.trial.factors.get(PARAMETERS_KEY)]
     by_size = _group(large, lambda x: x.trial.ranks)
     kept = []
@@ -238,9 +238,19 @@ def _without_other_links(
         successors = _list_successors(candidate, by_size[trial.ranks])
         rates = {x.trial.factors[LINK_RATE_KEY] for x in successors}
         has_other_rate = rates and trial.factors[LINK_RATE_KEY] not in rates
-        if not (trial.factors.get(PARAMETERS_KEY) and has_other_rate):
+        is_replaced = any(
+            x.trial.algorithm == trial.algorithm
+            and _is_probed(x) != _is_probed(candidate)
+            for x in successors
+        )
+        if not (trial.factors.get(PARAMETERS_KEY) and (has_other_rate or is_replaced)):
             kept.append(candidate)
     return kept
+
+
+def _is_probed(candidate: Candidate) -> bool:
+    choice = candidate.trial.choice
+    return choice is not None and choice.needs_probes
 
 
 def _list_successors(

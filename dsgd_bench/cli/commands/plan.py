@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -33,7 +34,7 @@ from dsgd_bench.cli.study_input import (
     warn_about_mpi_bugs,
 )
 from dsgd_bench.config import naming
-from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells import open_forms, resolve
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -42,6 +43,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import list_open_keys
 from dsgd_bench.study import plan
+from dsgd_bench.study.form_probes import advise_probes
 from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:
@@ -182,6 +184,8 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
     total = format_duration(seconds) if len(known) == len(costs) else "unknown"
     used = [(c.trial, (c.seconds or 0) * c.trial.mpi_ranks) for c in costs]
     core_hours = (sum(x for _, x in used) + rounds.estimate_seconds(used)) / 3600
+    for line in advise_probes(study.trials, seconds):
+        console.print(line)
     console.print(
         f"{count}, estimated duration {total}, "
         f"{core_hours:.2f} rank-hours; nothing was run"
@@ -236,7 +240,12 @@ def _settings_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
         table.add_column(heading)
     pending = resolve.list_for_pilot(study)
     lines = []
-    for (label, _, ranks, _, sweep_label), (first, *_) in _group_rows(costs):
+    forms = [
+        replace(cost, trial=form)
+        for cost in costs
+        for form in open_forms.unfold([cost.trial])
+    ]
+    for (label, _, ranks, _, sweep_label), (first, *_) in _group_rows(forms):
         trial = first.trial
         applied = describe_applied(trial, ALGORITHMS[trial.algorithm.kind])
         for name, key in resolve.KEYS.items():
@@ -255,14 +264,14 @@ def _group_rows(
     """Return the repeats of each configuration, in the order of the table."""
     factors = [labels.config_settings(cost.trial) for cost in costs]
     for cost, settings in zip(costs, factors, strict=True):
-        for key in list_open_keys(cost.trial.origins):  # they have their own table
-            del settings[key]
+        for name in list_open_keys(cost.trial.origins):  # they have their own table
+            del settings[name]
     varying = [name for name in labels.varying_keys(factors) if name != "ranks"]
     groups: dict[RowKey, list[plan.TrialCost]] = {}
     for cost, trial_factors in zip(costs, factors, strict=True):
         trial = cost.trial
         key = (
-            naming.label(trial.algorithm) + naming.recovery_suffix(trial.failures),
+            naming.planned_label(trial),
             naming.slowdown_label(trial),
             trial.mpi_ranks,
             cost.model_bytes,

@@ -22,24 +22,26 @@ SAMPLES_EXPONENT = 0.3
 def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Thin out the accumulations of balancing, and of large messages on known links.
 
-    The one that version 1 of the sweep ran stays too, so that its FOM lines do.
+    Without ``forms.probe``, the one that version 1 of the sweep ran stays too, so that
+    its FOM lines do.
     """
-    options = forms.read_options(tables)
-    if not (options and forms.choose_accumulations(tables)):
+    if (options := forms.read_options(tables)) is None:
         return list(trials)
     has_condition = conditions.read_options(tables) is not None
-    rows = defaultdict(list)
+    rows, slower = defaultdict(list), set[int]()
     for trial in trials:
         if trial.compute.parameters or options.large_model:
-            is_known = has_condition and trial.compute.parameters
-            if is_known and search_fit.find_transfer_ratio(trial):
-                rows[identify_row(trial)].append(trial)
-        elif ALGORITHMS[trial.algorithm.kind].balances:
+            is_condition = has_condition and trial.compute.parameters
+            is_known = bool(is_condition and search_fit.find_transfer_ratio(trial))
+        else:
+            is_known = ALGORITHMS[trial.algorithm.kind].balances
+        if is_known and trial.choice is None:
             rows[identify_row(trial)].append(trial)
-    slower: set[int] = set()
-    for row in rows.values():
-        kept = [_find_released(row)]
-        if row[0].protocol or not row[0].compute.parameters:
+        elif is_known and not options.probe:  # the form in float32
+            slower.add(id(trial))
+    for row in rows.values() if forms.choose_accumulations(tables) else ():
+        kept = [] if options.probe else [_find_released(row)]
+        if options.probe or row[0].protocol or not row[0].compute.parameters:
             kept.append(_find_best(row, protocols.CURRENT))
         slower |= set(map(id, row)) - set(map(id, kept))
     return [trial for trial in trials if id(trial) not in slower]
@@ -60,7 +62,7 @@ def identify_row(trial: Trial) -> str:
 
 def predict_samples(trial: Trial, protocol: Protocol | None) -> float:
     """Return a multiple of the samples to the target, by the searches if possible."""
-    search = protocol and searches.find_search(trial, protocol)
+    search = searches.find_search(trial, protocol) if protocol else None
     if search is None:
         return float(trial.compute.accumulation**SAMPLES_EXPONENT)
     growth = searches.compare_batches(trial, search)
@@ -90,13 +92,15 @@ def _find_best(row: Sequence[Trial], protocol: Protocol | None) -> Trial:
 def _predict_cost(trial: Trial, protocol: Protocol | None) -> tuple[float, int]:
     """Return a multiple of the time to target; of two misses, the less stale wins."""
     facts, count = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
+    if protocol is not protocols.CURRENT:
+        trial = structs.replace(trial, protocol=0)
     transfer = search_fit.find_transfer_ratio(trial) or 0.0
     if facts.traffic == "all-reduce":
-        transfer *= 2 * (trial.ranks - 1) / trial.ranks
+        transfer *= search_fit.count_transfers(trial)
     elif facts.loses_messages:  # it never waits, and pays in staleness instead
         transfer *= 0 if protocol else trial.ranks - 1
     if not trial.compute.parameters:
-        step = _predict_balanced_step(trial)
+        step = predict_balanced_step(trial)
     elif "buckets" in trial.algorithm.settings:  # only the last gradient overlaps
         step = count - 1 + max(1, transfer + 1 / forms.BUCKETS)
     elif facts.overlapped_form_of or facts.loses_messages:
@@ -106,7 +110,7 @@ def _predict_cost(trial: Trial, protocol: Protocol | None) -> tuple[float, int]:
     return predict_samples(trial, protocol) * step / count, -count
 
 
-def _predict_balanced_step(trial: Trial) -> float:
+def predict_balanced_step(trial: Trial) -> float:
     """Return the gradient times of a step, in which every rank takes whole samples."""
     slow = min(len(set(trial.slowdown.ranks)), trial.ranks - 1)
     fast, factor = trial.ranks - slow, trial.slowdown.factor

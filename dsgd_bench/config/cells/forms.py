@@ -113,6 +113,18 @@ def choose_accumulations(tables: Table) -> bool:
     )
 
 
+def list_tables(trial: Trial, tables: Table) -> list[Table]:
+    """Return the [[algorithm]] tables that name a trial's algorithm or its row."""
+    kind = trial.algorithm.kind
+    names = kind, find_sibling(kind, ALGORITHMS[kind].form_of)
+    found = []
+    for table in sweep.alternatives(tables["algorithm"]):
+        listed = table.get("kind")
+        if any(x in names for x in (listed if isinstance(listed, list) else [listed])):
+            found.append(table)
+    return found
+
+
 def scale_to_accumulation(trial: Trial, tables: Table) -> Trial:
     """Return a form with its grown budget; a written rate does not grow with it."""
     count, optimizer = trial.algorithm.settings.get(ACCUMULATION), trial.optimizer

@@ -133,6 +133,15 @@ def needs_pilot(study: Study) -> bool:
     return bool(list_for_pilot(study)) or (is_added and PILOT not in study.tables)
 
 
+def follow_networks(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Return the trials with the searches for their networks, which have changed."""
+    plain = [trial for trial in trials if trial.choice is None]
+    searched = [searches.apply(x) if searches.has_search(x) else x for x in plain]
+    followed = iter(apply_rows(searched, tables))
+    # A choice of forms has the settings for every network.
+    return [trial if trial.choice else next(followed) for trial in trials]
+
+
 def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Return the trials with the settings of the pilot's rows for their networks."""
     if not _list_rows(tables):

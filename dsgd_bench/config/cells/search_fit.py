@@ -27,7 +27,7 @@ def find_transfer_ratio(trial: Trial, model_bytes: float = 0) -> float | None:
     rates, latency = [trial.slowdown.links.bandwidth], trial.slowdown.links.seconds
     if network := trial.network:
         link = network.inter_node if trial.planned_nodes > 1 else network.intra_node
-        rates.append(link.bandwidth or math.inf)
+        rates.append((link.bandwidth or math.inf) / _count_sharing(trial))
         if trial.protocol:  # other searches have recorded their ratio without it
             latency += link.latency
         model_bytes = network.wire_bytes or model_bytes
@@ -45,8 +45,23 @@ def infer_transfer_ratio(trial: Trial, all_reduce_seconds: float) -> float:
     fraction = communication.sent_fraction(
         trial.algorithm.settings, trial.problem.dtype
     )
-    transfers = max(1.0, 2 * (trial.ranks - 1) / trial.ranks)
-    return fraction * all_reduce_seconds / transfers / trial.compute.seconds
+    seconds = all_reduce_seconds / count_transfers(trial)
+    return fraction * seconds / trial.compute.seconds
+
+
+def count_transfers(trial: Trial) -> float:
+    """Return the time of an all-reduce, in messages that all ranks send at once."""
+    sharing = _count_sharing(trial)
+    members = trial.planned_nodes if sharing > 1 else trial.ranks
+    return max(1.0, 2 * (members - 1) / members) / sharing
+
+
+def _count_sharing(trial: Trial) -> float:
+    """Return the mean number of such messages on the link of a node."""
+    if not trial.protocol or trial.planned_nodes < 2:
+        return 1.0
+    local, ranks = trial.ranks_per_node, trial.mpi_ranks
+    return local * (ranks - local) / (ranks - 1)
 
 
 def compare_delays(trial: Trial, ratio: float, other_ratio: float) -> float:

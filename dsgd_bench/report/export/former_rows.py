@@ -27,6 +27,8 @@ def list_first_version_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
     former = []
     for row in rows:
         trial = row.trial
+        if trial.choice and not trial.choice.needs_probes:  # the form in float32
+            continue
         if "protocol" not in trial.factors:
             former.append(row)
             continue

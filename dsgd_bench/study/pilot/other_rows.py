@@ -13,7 +13,7 @@ from functools import partial
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config.cells import searches
+from dsgd_bench.config.cells import open_forms, searches
 from dsgd_bench.config.cells.protocols import CURRENT, SMALL_RATIO, Search
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
 from dsgd_bench.spec import communication
@@ -130,7 +130,7 @@ def list_tasks(
     """Return the checks and searches for a study; the digits have no `derived` rows."""
     baselines = [r for r in derived or CURRENT.read_searches() if r.kind == BASELINE]
     tasks = {}
-    for trial in study.trials:
+    for trial in open_forms.unfold(study.trials):
         if not searches.takes_pilot_row(trial, runs.reference.optimizer.kind):
             continue
         if searches.is_added(trial):

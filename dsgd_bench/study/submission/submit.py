@@ -18,6 +18,7 @@ from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.batch.slurm import gpus, partitions
 from dsgd_bench.config import naming, nodes
+from dsgd_bench.config.cells.open_forms import unfold
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard import benchmark
 from dsgd_bench.config.standard.benchmark_forms import identify_job, split_alternatives
@@ -32,6 +33,7 @@ from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.network import AVERAGING_CORES
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, plan
+from dsgd_bench.study.form_probes import advise_probes
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
@@ -166,12 +168,14 @@ def plan_submission(
             counts["other"] += 1
         else:
             to_submit.append(trial)
+    groups = _group_by_size(submission, to_submit)
     return SubmissionPlan(
-        _group_by_size(submission, to_submit),
+        groups,
         **counts,
         notes=(
             *unknown_state_notes(job_records, job_states),
             *describe_replaced_jobs(submission.folder, job_records, job_states),
+            *advise_probes(to_submit, sum(group.seconds or 0 for group in groups)),
             *_describe_benchmark(to_submit, submission),
             *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
@@ -271,7 +275,7 @@ def _check_ballast_fits(system: BatchSystem, job: JobRequest) -> None:
     """Reject a job whose nodes cannot hold the vectors of ``compute.parameters``."""
     ranks, one_host = job.group.ranks_per_node, job.group.nodes == 1
     demands = []
-    for trial in job.group.trials:
+    for trial in (*job.group.trials, *unfold(job.group.trials)):
         parameters = trial.compute.parameters
         if parameters and not ballast.scales_bytes(trial, one_host=one_host):
             nbytes = parameters * np.dtype(trial.problem.dtype).itemsize

@@ -13,7 +13,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import networks, read_study, sweep, tuned
-from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells import open_forms
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
@@ -143,7 +143,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
             "tune: run it as it is, or tune another study"
         )
     study = calibrate(study, PilotSetup(setup.results, setup.machine, setup.announce))
-    study = resolve.close(networks.with_nodes_of(study, setup.profile))
+    study = open_forms.close(networks.with_nodes_of(study, setup.profile))
     try:
         options = tuned.tune_options(study.tables)
         tasks = search_tasks(study, options)  # reports invalid ranges before any run

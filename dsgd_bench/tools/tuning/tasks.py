@@ -10,7 +10,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.compat import renamed_settings
 from dsgd_bench.config import naming, sweep
-from dsgd_bench.config.cells import resolve, searches
+from dsgd_bench.config.cells import open_forms, searches
 from dsgd_bench.config.failures import undisturbed
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.tuned import with_settings
@@ -88,7 +88,9 @@ def search_tasks(study: Study, options: TuneSpec) -> list[SearchTask]:
         If ``[tune]`` has an invalid range, or a setting that no algorithm has.
     """
     sweeps = defaultdict(list)
-    searched = (_untuned(undisturbed(trial)) for trial in resolve.close(study).trials)
+    searched = (
+        _untuned(undisturbed(trial)) for trial in open_forms.close(study).trials
+    )
     for trial in sorted(searched, key=_order):
         fixed = _fixed(trial, options)
         merged = {k: v for k, v in {LR: 1.0, MOMENTUM: 0.0}.items() if k not in fixed}

@@ -5,7 +5,7 @@ import tomllib
 import pytest
 
 from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import resolve, throttle
+from dsgd_bench.config.cells import open_forms, throttle
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.errors import ConfigError
@@ -26,7 +26,8 @@ STUDY = {
 
 
 def list_large(study):
-    return [trial for trial in study.trials if trial.compute.parameters]
+    """Return the trials with large messages, without the further one in float32."""
+    return [t for t in study.trials if t.compute.parameters and not t.choice]
 
 
 def list_forms(trials):
@@ -134,7 +135,7 @@ def test_invalid_options_are_rejected(change):
 @pytest.mark.parametrize("machine", [Machine(), Machine(ranks_per_node=1)])
 def test_a_tuned_sweep_has_the_searched_trials_and_no_others(machine):
     study = throttle.with_throttle(read_study("sweep", ["study.ranks=4,16"]), machine)
-    study = resolve.close(study)
+    study = open_forms.close(study)
     tasks = search_tasks(study, TuneSpec())
     outcomes = [SearchOutcome(task, task.trial) for task in tasks]
     text = study_file.text("sweep", study_file.tuned_tables(study, outcomes, 1))

@@ -1,0 +1,143 @@
+"""Trials whose accumulation and width are left open, for probes on the user's network.
+
+With ``forms.probe``, one such trial stands for all forms of a row with large messages.
+Its id does not depend on the choice, so jobs and repeats are planned before any probe.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.cells import form_choice, forms, protocols, resolve, search_fit
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.slowdowns.facts import slowdown_facts
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.communication import FULL_PRECISION
+from dsgd_bench.spec.trial import FormChoice, FormOption, SlowLinksSpec, Study, Trial
+
+TRAINED_UNDER_DELAYS = 2
+"""Accumulations that all-reduce trains under random delays, where probes mislead."""
+
+
+def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Replace each row's forms by open trials; without probes, add one in float32."""
+    options = forms.read_options(tables)
+    if not options or (
+        protocols.find(tables) is protocols.FORMER and not options.probe
+    ):
+        return list(trials)
+    is_written = not forms.choose_accumulations(tables)
+    rows: dict[object, list[Trial]] = defaultdict(list)
+    folded = []
+    for trial in trials:
+        is_large = trial.compute.parameters or options.large_model
+        has_forms = trial.ranks > 1 and not ALGORITHMS[trial.algorithm.kind].control
+        if is_large and has_forms and "search" not in tables:
+            rows[id(trial) if is_written else form_choice.identify_row(trial)].append(
+                trial
+            )
+        else:
+            folded.append(trial)
+    for row in rows.values():
+        row.sort(key=lambda trial: trial.compute.accumulation)
+        widths = _list_widths(row[0], tables)
+        if options.probe and len(row) * len(widths) > 1:
+            choice = FormChoice(_list_options(row, tables), widths)
+            for place in range(min(len(row), _count_places(row[0]))):
+                folded.append(_open(row[0], structs.replace(choice, place=place)))
+            continue
+        folded += row
+        if len(widths) > 1:  # 32 bits can only win on links that need no accumulation
+            choice = FormChoice(_list_options(row[:1], tables), widths[:1])
+            folded.append(_open(row[0], choice))
+    return folded
+
+
+def unfold(trials: Sequence[Trial]) -> list[Trial]:
+    """Return the trials with each open one replaced by its narrowest forms."""
+    plain = []
+    for trial in trials:
+        if (choice := trial.choice) is None:
+            plain.append(trial)
+        elif choice.place == 0 and choice.needs_probes:
+            for count in choice.accumulations:
+                option = find_option(trial, count, choice.widths[-1])
+                form = trial.with_form(option, choice.widths[-1])
+                plain.append(structs.replace(form, choice=None))
+    return plain
+
+
+def close(study: Study) -> Study:
+    """Apply `resolve.close` to the forms that a new search has to cover."""
+    if any(trial.choice for trial in study.trials):
+        trials = form_choice.keep_best(unfold(study.trials), study.tables)
+        study = structs.replace(study, trials=tuple(trials))
+    return resolve.close(study)
+
+
+def find_option(
+    trial: Trial, accumulation: int, width: str, all_reduce_seconds: float | None = None
+) -> FormOption:
+    """Return a form's settings for the trial's links, or for a measured all-reduce."""
+    options = trial.choice.options if trial.choice else ()
+    fitting = [option for option in options if option.accumulation == accumulation]
+    form = trial.with_form(fitting[0], width)
+    ratio = search_fit.find_transfer_ratio(form)
+    if ratio is None and all_reduce_seconds and trial.compute.seconds:
+        ratio = search_fit.infer_transfer_ratio(form, all_reduce_seconds)
+    return min(
+        fitting,
+        key=lambda x: search_fit.compare_delays(form, ratio or 0.0, x.transfer_ratio),
+    )
+
+
+def _open(trial: Trial, choice: FormChoice) -> Trial:
+    return structs.replace(trial, choice=choice).with_open_form()
+
+
+def _count_places(trial: Trial) -> int:
+    facts = ALGORITHMS[trial.algorithm.kind]
+    averages = any(x.when == "random-delays" and x.accumulates for x in facts.forms)
+    return TRAINED_UNDER_DELAYS if averages and slowdown_facts(trial).random else 1
+
+
+def _list_widths(trial: Trial, tables: Table) -> tuple[str, ...]:
+    """Return the number formats that a row may send; a written one stands."""
+    width = communication.sixteen_bit_dtype(trial.algorithm.settings)
+    if not width or any(
+        communication.KEY in x for x in forms.list_tables(trial, tables)
+    ):
+        return (width or FULL_PRECISION,)
+    return FULL_PRECISION, width
+
+
+def _list_options(row: Sequence[Trial], tables: Table) -> tuple[FormOption, ...]:
+    """Return the settings of each accumulation, for each network that changes them."""
+    ratios = [0.0]
+    if row[0].protocol and not ALGORITHMS[row[0].algorithm.kind].synchronous:
+        searches = protocols.CURRENT.read_searches()
+        ratios = sorted({search.transfer_ratio for search in searches} - {0.0})
+    options, protocol = [], protocols.CURRENT if row[0].protocol else None
+    for ratio in ratios:
+        placed = [_with_ratio(trial, ratio) for trial in row] if ratio else row
+        for trial in resolve.follow_networks(placed, tables):
+            samples = form_choice.predict_samples(trial, protocol)
+            option = FormOption(
+                trial.compute.accumulation,
+                trial.optimizer,
+                trial.budget,
+                ratio,
+                samples if samples < math.inf else None,
+                trial.tuning,
+            )
+            options.append(option)
+    return tuple(options)
+
+
+def _with_ratio(trial: Trial, ratio: float) -> Trial:
+    links = SlowLinksSpec(seconds=ratio * trial.compute.seconds, bandwidth=math.inf)
+    slowdown = structs.replace(trial.slowdown, links=links)
+    return structs.replace(trial, network=None, slowdown=slowdown)
