@@ -74,7 +74,9 @@ def train_until(trial: Trial, limit: float, folder: Path) -> float:
     trial = structs.replace(
         trial,
         choice=None,
-        budget=structs.replace(trial.budget, seconds=limit if limit < math.inf else None),
+        budget=structs.replace(
+            trial.budget, seconds=limit if limit < math.inf else None
+        ),
         measure=structs.replace(trial.measure, snapshots=3),
     )
     record = folder / f"{trial_id(trial)}.json"
