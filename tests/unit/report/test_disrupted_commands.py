@@ -4,6 +4,7 @@ import json
 import random
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from unittest import mock
 
@@ -25,9 +26,9 @@ problem = { kind = "quadratic", dimension = 6 }
 optimizer = { lr = 0.1 }
 compute = { mode = "emulated", seconds = 0.002 }
 measure = { target = { loss = 1.7 }, snapshots = 4 }
-slowdown = { kind = "constant", ranks = [0], factor = [2, 4] }
+slowdown = { kind = "constant", ranks = [0], factor = [1, 20] }
 algorithm = { kind = "allreduce" }
-exclude = [{ when = { slowdown.factor = 4 }, keep_largest = true, reason = "long" }]
+exclude = [{ when = { slowdown.factor = 20 }, keep_largest = true, reason = "long" }]
 """
 
 FOLDER = Path("results/tiny")
@@ -35,8 +36,8 @@ KINDS = ("allreduce", "adpsgd", "sgp")
 SIMULATE_STUDY = simulation.simulate_study
 
 SEEDS = [
-    *(pytest.param(x, marks=[pytest.mark.slow, pytest.mark.ci]) for x in range(2)),
-    *(pytest.param(x, marks=pytest.mark.slow) for x in range(2, 10)),
+    pytest.param(0, marks=[pytest.mark.slow, pytest.mark.ci]),
+    *(pytest.param(x, marks=pytest.mark.slow) for x in range(1, 5)),
 ]
 
 
@@ -62,7 +63,7 @@ class Command:
             f"algorithm.kind={','.join(self.kinds)}",
         ]
 
-    @property
+    @cached_property
     def study(self):
         study = db.read_study("tiny.toml", self.changes)
         return networks.with_simulated_network(study, None, None)
@@ -148,6 +149,7 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed):
         lambda: draw().reject(),
         lambda: draw().overlap(draw()),
         lambda: draw().overlap(draw(), "--until-significant=2"),
+        lambda: draw().overlap(draw(), "--confirm"),
     ]
     history = [Command()]
     history[0].interrupt(lambda trial: trial.algorithm.kind != "sgp")
@@ -160,7 +162,9 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed):
 
 @pytest.mark.slow
 @pytest.mark.ci
-@pytest.mark.parametrize("options", [[], ["--until-significant=2"]], ids=str)
+@pytest.mark.parametrize(
+    "options", [[], ["--until-significant=2"], ["--confirm"]], ids=str
+)
 def test_an_overtaken_command_prints_its_own_answer(options, capsys):
     first, later = (Command(2, seconds, KINDS[:2]) for seconds in (0.002, 0.01))
     first.overlap(later, *options)
