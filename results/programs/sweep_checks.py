@@ -181,7 +181,8 @@ def time_sample(trial: Trial) -> float:
 
 def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
     """Yield the sweep's trials; of another variant, those that can decide a lead."""
-    study = read_study("sweep", ["study.ranks=8", *VARIANTS[variant]])
+    changes = ["study.ranks=8", "large_messages.throttled=true", *VARIANTS[variant]]
+    study = read_study("sweep", changes)
     study = calibrate(study, PilotSetup(folder, announce=print))
     for trial in networks.with_simulated_network(study).trials:
         facts, condition = ALGORITHMS[trial.algorithm.kind], name_condition(trial)

@@ -23,7 +23,7 @@ FINALISTS = 4
 HOLD_FACTOR = 1.1
 """A simulation ends at this multiple of the best setting's last crossing."""
 
-MEDIAN_FACTOR, SLOWEST_FACTOR = 1.4, 1.2
+MEDIAN_FACTOR, SLOWEST_FACTOR = 1.55, 1.2
 """The least budget, as multiples of the median and the most epochs to the target."""
 
 Train = Callable[..., list[Curve]]

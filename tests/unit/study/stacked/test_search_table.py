@@ -28,4 +28,4 @@ def test_only_hopeless_rows_have_no_spare_budget():
         if row.epochs == math.inf:
             assert row.kind in ("independent", "dasgd"), row
         else:
-            assert row.budget >= 1.3 * row.epochs, row
+            assert row.budget > 1.5 * row.epochs, row
