@@ -35,9 +35,13 @@ FOLDER = Path("results/tiny")
 KINDS = ("allreduce", "adpsgd", "sgp")
 SIMULATE_STUDY = simulation.simulate_study
 
-SEEDS = [
-    pytest.param(0, marks=[pytest.mark.slow, pytest.mark.ci]),
-    *(pytest.param(x, marks=pytest.mark.slow) for x in range(1, 5)),
+PROBED_STUDY = STUDY.replace("0.002 }", "0.002, parameters = 100_000 }")
+PROBED_STUDY += "forms = { accumulation = [1, 2], probe = true }\n"
+
+SEQUENCES = [
+    pytest.param(0, STUDY, marks=pytest.mark.ci, id="plain-0"),
+    pytest.param(1, STUDY, id="plain-1"),
+    pytest.param(2, PROBED_STUDY, id="probed-2"),
 ]
 
 
@@ -119,7 +123,7 @@ def check_answer(history):
 
     for verdict in study.selected.verdicts:
         ranks = verdict.configs[0].trial.ranks
-        shown = {config.trial.algorithm for config in verdict.configs}
+        shown = {x.trial.facts.form_of or x.trial.algorithm for x in verdict.configs}
         commands = [x for x in history if (x.ranks, x.seconds) == (ranks, seconds)]
         # One command alone may define a column, and then has no other rivals.
         is_whole = any(set(command.kinds) == shown for command in commands)
@@ -133,8 +137,10 @@ def check_answer(history):
         assert counts.get("missing", 0) == len(study.selected.missing)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed):
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "text"), SEQUENCES)
+def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed, text):
+    Path("tiny.toml").write_text(text)
     rng = random.Random(seed)
 
     def draw():
@@ -152,7 +158,7 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed):
         lambda: draw().overlap(draw(), "--confirm"),
     ]
     history = [Command()]
-    history[0].interrupt(lambda trial: trial.algorithm.kind != "sgp")
+    history[0].interrupt(lambda trial: trial.algorithm.kind not in ("sgp", "osgp"))
     for event in rng.sample(events, len(events)):
         entries = read_entries()
         event()
