@@ -9,9 +9,10 @@ from pathlib import Path
 from tests.integration.compat import long_trials, record_data
 
 if __name__ == "__main__":
-    for name, (kind, measure, *stop) in long_trials.STOPPED.items():
+    for name, (kind, measure, method, calls) in long_trials.STOPPED.items():
         averaged = f"{measure}, average_window = 0.1"
-        long_trials.record_stopped(name, kind, averaged, *stop)
+        stop_after = 1 if method == "evaluate" else calls  # few models are evaluated
+        long_trials.record_stopped(name, kind, averaged, method, stop_after)
     Path("failures.toml").write_text(long_trials.STUDY + long_trials.FAILURES)
     submit = "submit", "failures.toml", "--machine=slurm-cpu", "--results=queued"
     record_data.record_job(*submit, "--set=measure.average_window=0.1")
