@@ -107,7 +107,7 @@ class CurveRecorder(LiveEvaluation):
         self._end, self._has_ended = math.inf, False
         self._gradients = -self._workers  # the first models precede any gradient
 
-    def record(self, rank: int, x: Array, *_unused: float) -> bool:  # type: ignore[override]
+    def record(self, rank: int, x: Array, *_unused: float) -> bool:
         """Store a rank's models, and evaluate the runs that are due."""
         self._latest.models[rank] = x
         if rank < self._workers and not self._has_ended:
@@ -131,7 +131,7 @@ class CurveRecorder(LiveEvaluation):
         means = models.reshape(self._workers, len(self._curves), -1)[:, due].mean(0)
         results = self._inner.evaluate(list(means), measure.sample)
         sign = metric_sign(self._inner)
-        for run, result in zip(due, results, strict=True):
+        for run, result in zip(due.tolist(), results, strict=True):
             margin = math.inf
             if measure.has_target:
                 validation = result.validation_loss, result.metric, sign

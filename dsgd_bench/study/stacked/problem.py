@@ -70,7 +70,8 @@ class StackedProblem(ProblemExtras):
 
     def initial(self) -> Array:
         """Return the initial models, one after the other."""
-        return self._initial[self._seed_of_run].reshape(-1)
+        models: Array = self._initial[self._seed_of_run]
+        return models.reshape(-1)
 
     def set_step(self, rank: int, step: int) -> None:
         """Select the batches and the momentum buffer of the next gradient."""
