@@ -13,18 +13,16 @@ nav:
       - Overview: README.md
       - Installation: docs/getting-started/installation.md
       - A first study: docs/getting-started/first-study.md
-      - Your own data and model: docs/getting-started/own-workload.md
+      - Your own data and model: docs/how-to/own-problem.md
       - Reading a report: docs/getting-started/reading-a-report.md
       - Upgrading: docs/getting-started/upgrading.md
       - Changelog: CHANGES.md
   - How-to:
       - The sweep: docs/how-to/sweep.md
-      - The sweep on your own problem: docs/how-to/own-problem.md
       - The sweep on GPUs: docs/how-to/sweep-large.md
       - Study files and sweeps: configs/README.md
       - The standard benchmark: docs/how-to/standard.md
       - Finding a slow node: docs/how-to/slow-node.md
-      - The standard benchmark for your model: docs/how-to/own-model.md
       - Stragglers and slow links: docs/how-to/slowdowns.md
       - Messages of a large model: docs/how-to/large-messages.md
       - Failures in a study: docs/how-to/failures.md

@@ -122,7 +122,8 @@ def commands() -> Iterator[str]:
     for title, group in dispatch.HELP_SECTIONS.items():
         yield f"## {title.capitalize()}"
         for name in group:
-            yield from command(name, parsers[name])
+            shared = [] if name == "run" else option_rows("run", parsers["run"])
+            yield from command(name, parsers[name], shared)
 
 
 def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
@@ -135,14 +136,30 @@ def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentP
     }
 
 
-def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
-    """Yield the description, examples and options of a command and its subcommands."""
+def command(
+    name: str, parser: argparse.ArgumentParser, run_rows: Sequence[Row] = ()
+) -> Iterator[str]:
+    """Yield the description, examples and options of a command and its subcommands.
+
+    Options that are described exactly as in `run_rows` are only named.
+    """
     yield f"{'#' * (3 + name.count(' '))} {name}"
     yield require(parser.description, name)
     if parser.epilog:
         yield "```text\n" + parser.epilog + "\n```"
+    rows = option_rows(name, parser)
+    if own := [row for row in rows if row not in run_rows]:
+        yield table(("argument", "meaning"), own)
+    if shared := [row[0] for row in rows if row in run_rows]:
+        yield f"As in [`run`](#run): {', '.join(shared)}."
+    for subname, subparser in subcommands(parser).items():
+        yield from command(f"{name} {subname}", subparser)
+
+
+def option_rows(name: str, parser: argparse.ArgumentParser) -> list[Row]:
+    """Return each documented argument of a command with its meaning."""
     formatter = argparse.HelpFormatter(parser.prog)
-    rows = [
+    return [
         (
             f"`{invocation(action, formatter)}`",
             require(action.help, f"{name} {action.dest}")
@@ -152,10 +169,6 @@ def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
         if action.help != argparse.SUPPRESS
         and not isinstance(action, argparse._HelpAction | argparse._SubParsersAction)
     ]
-    if rows:
-        yield table(("argument", "meaning"), rows)
-    for subname, subparser in subcommands(parser).items():
-        yield from command(f"{name} {subname}", subparser)
 
 
 def invocation(action: argparse.Action, formatter: argparse.HelpFormatter) -> str:

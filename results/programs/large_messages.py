@@ -1,10 +1,9 @@
-"""The sweep on two networks, and the accuracy of ballast and of software links.
+"""The accuracy of ballast and of throttled links.
 
     python results/programs/large_messages.py [PART ...]
 
-``sweep`` runs one command on four emulated hosts at two link rates. ``ballast`` times
-steps with ballast and with a real model of its size on the slower links. Both need
-root. ``software`` times steps on this host's throttled links and in the simulator,
+``ballast`` times steps with ballast and with a real model of its size on four emulated
+hosts, and needs root. ``software`` times steps on throttled links and in the simulator,
 and ``full-size`` does so with ten times the bytes and the gradient time.
 The program resumes from build/large-messages.
 """
@@ -34,13 +33,7 @@ HOSTS_SCRIPT = str(ROOT / "jobs/emulate/hosts.sh")
 
 HOSTS, REPEATS = 4, 3
 
-FAST_MEGABITS, SLOW_MEGABITS = 800, 40
-"""Rates at which a float32 model takes about 0.1 and 2 gradient times."""
-
-SWEEP_OPTIONS = (
-    *("--parameters", "20K", "--gradient-time", "8ms"),
-    *("--set=slowdown.kind=none", "--set=forms.accumulation=[1,2]"),
-)
+LINK_MEGABITS = 40
 
 REAL_HIDDEN = [128] * 16
 """The real model, whose many equal layers can overlap as the ballast's do."""
@@ -52,9 +45,6 @@ FORMS: dict[str, dict[str, Any]] = {
     "SGP": {"kind": "osgp"},
     "OD-SGD": {"kind": "odsgd-colocated", "warmup": 0},
 }
-
-TARGET_MISSED = 4
-"""An exit status that is a valid result."""
 
 TO_TARGET, PER_STEP = "time_to_target [s]", "time_per_step [s]"
 
@@ -81,7 +71,7 @@ def run_setup(setup: str, *arguments: str | Path) -> list[Row]:
     command.append(f"--set=study.repeats={REPEATS}")
     with folder.with_suffix(".txt").open("w", encoding="utf-8") as answer:
         process = subprocess.run(command, cwd=ROOT, stdout=answer, check=False)
-    if process.returncode not in (0, TARGET_MISSED):
+    if process.returncode:
         raise SystemExit(f"{setup} failed: see {answer.name}")
     runs = [summarize(open_trace(path)) for path in folder.glob("*/*/trace.h5")]
     rows = [
@@ -115,20 +105,12 @@ def write_study(name: str, hidden: list[int], **tables: dict[str, Any]) -> Path:
     return path
 
 
-def measure_sweep() -> Iterator[Row]:
-    """Run the same command at both link rates."""
-    arguments = "run", "sweep", f"--set=study.ranks={HOSTS}", *SWEEP_OPTIONS
-    for megabits in FAST_MEGABITS, SLOW_MEGABITS:
-        with emulated_hosts(megabits) as machine:
-            yield from run_setup(f"{megabits} Mbit/s", *arguments, machine)
-
-
 def measure_ballast() -> Iterator[Row]:
     """Time the steps of a real model, and of a small one with ballast of its size."""
     widths = [64, *REAL_HIDDEN, 10]
     size = sum((inputs + 1) * outputs for inputs, outputs in pairwise(widths))
     study = {"ranks": HOSTS, "budget": {"steps": 12}}
-    with emulated_hosts(SLOW_MEGABITS) as machine:
+    with emulated_hosts(LINK_MEGABITS) as machine:
         for setup, hidden, parameters in (
             ("real", REAL_HIDDEN, 0),
             ("ballast", [32], size),
@@ -139,7 +121,7 @@ def measure_ballast() -> Iterator[Row]:
 
 
 def measure_software() -> Iterator[Row]:
-    """Time the steps of the sweep's large messages on software links, and simulated."""
+    """Time the steps of the sweep's large messages on throttled links, and simulated."""
     path = write_study(
         "throttled",
         [32],
@@ -168,7 +150,6 @@ PARTS = {
     "software": measure_software,
     "full-size": measure_full_size,
     "ballast": measure_ballast,
-    "sweep": measure_sweep,
 }
 
 
@@ -186,27 +167,10 @@ def read_medians(part: str, column: str, by: str, **where: str) -> dict[str, flo
     return {key: median(repeats) for key, repeats in values.items()}
 
 
-def two_networks_table() -> str:
-    """Return the seconds to the target of each algorithm's best accumulation."""
-    setups = [f"{megabits} Mbit/s" for megabits in (FAST_MEGABITS, SLOW_MEGABITS)]
-    rows = []
-    for name, form in FORMS.items():
-        cells = [name]
-        for setup in setups:
-            where = {"setup": setup, "algorithm": form["kind"]}
-            times = read_medians("sweep", TO_TARGET, "accumulation", **where)
-            best, seconds = min(times.items(), key=lambda item: item[1])
-            cells.append(
-                f"{seconds:.2f} s ({best})" if seconds < math.inf else "missed"
-            )
-        rows.append(cells)
-    return markdown(["time to target (accumulation)", *setups], rows)
-
-
 STEP_COMPARISONS = {
     "ballast, 4 hosts": ("ballast", "real", "4"),
-    "software links, 4 ranks": ("software", "simulated", "4"),
-    "software links, 8 ranks": ("software", "simulated", "8"),
+    "throttled links, 4 ranks": ("software", "simulated", "4"),
+    "throttled links, 8 ranks": ("software", "simulated", "8"),
     "the same at full size": ("full-size", "simulated full-size", "8"),
 }
 """Heading -> the part, the setup that it is compared with, and the ranks."""
@@ -225,7 +189,7 @@ def emulated_steps_table() -> str:
     return markdown(["step time / reference", *STEP_COMPARISONS], rows)
 
 
-TABLES = two_networks_table, emulated_steps_table
+TABLES = (emulated_steps_table,)
 
 
 def main() -> None:

@@ -12,7 +12,7 @@ from tests.support.processes.user_scripts import run_script
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
 
-PAGE = ROOT / "docs/getting-started/own-workload.md"
+PAGE = ROOT / "docs/how-to/own-problem.md"
 REDUCED = "--set=algorithm.kind=allreduce,adpsgd", "--set=slowdown.kind=none"
 """Two trials of the sweep, because all of them take minutes."""
 
