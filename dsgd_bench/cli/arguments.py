@@ -75,7 +75,7 @@ class _SizeAction(argparse.Action):
 
 def add_study_arguments(
     command: argparse.ArgumentParser,
-    description: str = "study file, or the name of a shipped study, such as standard",
+    description: str = "study file, or the name of a shipped study, such as sweep",
     *,
     nodes_of: Literal["job", "machine", "network"] = "job",
 ) -> None:

@@ -107,9 +107,9 @@ DESCRIPTION = """\
 Find out which distributed SGD algorithm reaches a target first on your cluster.
 
 examples:
-  dsgd-bench smoke                      # check the installation
-  dsgd-bench run sweep                  # train: algorithms x nodes x slowdowns
-  mpiexec -n 8 dsgd-bench run standard  # choose an algorithm for this cluster"""
+  dsgd-bench run sweep               # start here: train and rank the algorithms
+  mpiexec -n 8 dsgd-bench run sweep  # the same on the ranks of your job
+  dsgd-bench smoke                   # only check the installation"""
 
 EPILOG = "Each command has its own help, such as: dsgd-bench run --help"
 

@@ -39,9 +39,10 @@ def name_hosts(hosts: Sequence[str]) -> str:
 
 
 def locate_hosts(hosts: Iterable[str]) -> str:
-    """Return " on node[1-2]" as printable text, or ``""`` without any host."""
+    """Return " on hosts node[1-2]" as printable text, or ``""`` without any host."""
     names = sort_hosts(hosts)
-    return f" on {printable(name_hosts(names))}" if names else ""
+    noun = "host" if len(names) == 1 else "hosts"
+    return f" on {noun} {printable(name_hosts(names))}" if names else ""
 
 
 def sort_hosts(hosts: Iterable[str]) -> list[str]:

@@ -5,7 +5,9 @@ from collections.abc import Iterable, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdowns
+from dsgd_bench.analysis.labels import PARAMETERS_KEY, format_settings
 from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.spec.model_size import format_count
 
 MAX_LISTED = 4
 """Number of conditions that are named; the rest are counted."""
@@ -73,6 +75,14 @@ def describe_configs(
     return "; ".join(f"{' and '.join(each)} ({where})" for where, each in names.items())
 
 
+def name_config(config: ConfigSummary) -> str:
+    """Return a configuration's case, row and slowdown, by their display names."""
+    parts = [_name_case(config), config.name]
+    if config.trial.slowdown != "none":
+        parts.append(label_slowdowns([config])[config.trial.slowdown])
+    return ", ".join(part for part in parts if part)
+
+
 def label_slowdowns(configs: Sequence[ConfigSummary]) -> dict[str, str]:
     """Return the name of each slowdown; a benchmark has put its own in the labels."""
     names = {config.trial.slowdown: config.trial.slowdown for config in configs}
@@ -108,6 +118,15 @@ def _condition(
     return cases[config.case], slowdowns[config.trial.slowdown]
 
 
+def _name_case(config: ConfigSummary) -> str:
+    """Return the label of a configuration's case, with an emulated size in words."""
+    factors = config.trial.factors
+    if not factors.get(PARAMETERS_KEY):
+        return config.case
+    name = f"large messages of {format_count(factors[PARAMETERS_KEY])} parameters"
+    return config.case.replace(format_settings(factors, [PARAMETERS_KEY]), name)
+
+
 def _case_labels(study: Sequence[ConfigSummary]) -> dict[str, str]:
     """Return the label of each case, with nodes for ranks if that is unambiguous."""
     members: dict[str, list[ConfigSummary]] = {}
@@ -118,7 +137,10 @@ def _case_labels(study: Sequence[ConfigSummary]) -> dict[str, str]:
         ranks = f"{configs[0].group.first.trial.ranks} ranks"
         count = count_config_nodes(configs)
         nodes = format_nodes(count) if count else ranks
-        parts = (nodes if part == ranks else part for part in case.split(", "))
+        parts = (
+            nodes if part == ranks else part
+            for part in _name_case(configs[0]).split(", ")
+        )
         labels[case] = ", ".join(parts)
     is_unique = len(set(labels.values())) == len(labels)
     return labels if is_unique else {case: case for case in labels}

@@ -17,6 +17,10 @@ from dsgd_bench.study.standard import rounds
 SIMULATED_SETUP_SECONDS, SIMULATED_STEP_SECONDS = 0.2, 1e-3
 """Rough CPU time of a benchmark's simulated trial, and of each step of each rank."""
 
+SETTLING_FRACTION = 0.1
+"""Fraction of the training trials over which their pace replaces the estimate. The
+first ones also pay for the start of the ranks and the preflight."""
+
 
 class Countdown:
     """The trials that will run.
@@ -49,6 +53,7 @@ class Countdown:
         self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
         self._training_seconds: dict[str, float] = {}
+        self._settling_trials = 0.0
         self._confirmation_seconds = self._done_seconds = 0.0
         self._began = time.monotonic()
 
@@ -77,7 +82,10 @@ class Countdown:
         """Ratio of the actual to the planned time of the finished trials."""
         if not self._done_seconds or self.done < self.processes:
             return 1.0
-        return (time.monotonic() - self._began) * self.processes / self._done_seconds
+        pace = (time.monotonic() - self._began) * self.processes / self._done_seconds
+        if self.done < self._settling_trials:
+            return 1.0 + (pace - 1.0) * self.done / self._settling_trials
+        return pace
 
     def predict_seconds(self, trial: Trial) -> float:
         """Return the expected duration of a trial that starts now; 0 if unknown."""
@@ -113,6 +121,8 @@ class Countdown:
             return
         estimates = durations.estimate_trials(trials, self.machine)
         self.is_timed = None not in estimates
+        if self.is_timed:
+            self._settling_trials = SETTLING_FRACTION * len(trials)
         for trial, estimate in zip(trials, estimates, strict=True):
             seconds = estimate if estimate and self.is_timed else 1.0
             self._training_seconds[trial_id(trial)] = seconds

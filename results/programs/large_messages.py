@@ -121,7 +121,7 @@ def measure_ballast() -> Iterator[Row]:
 
 
 def measure_software() -> Iterator[Row]:
-    """Time the steps of the sweep's large messages on throttled links, and simulated."""
+    """Time steps of the sweep's large messages on throttled links, and simulated."""
     path = write_study(
         "throttled",
         [32],

@@ -102,7 +102,7 @@ def print_overview() -> None:
     console = create_console()
     groups = shipped.grouped_studies()
     console.print(_study_table({shipped.FIRST_STUDIES: groups[shipped.FIRST_STUDIES]}))
-    console.print("Run a study by its name: dsgd-bench run standard")
+    console.print("Run a study by its name: dsgd-bench run sweep")
     experiments = len(groups.pop(shipped.OTHER_STUDIES))
     names: dict[str, Iterable[str]] = {
         "studies": [f"{sum(map(len, groups.values()))} studies, including those above"],

@@ -115,7 +115,7 @@ def write_algorithm(arguments: argparse.Namespace) -> int:
         )
     file = _copy_template(source, arguments.file)
     _print_next_step(file, "check", f"{file}:{name}")
-    _print_benchmark_step("simulate", "--add", f"{file}:{name}")
+    _print_benchmark_step("simulate", "sweep", "--add", f"{file}:{name}")
     return 0
 
 
@@ -135,7 +135,9 @@ def write_workload(arguments: argparse.Namespace) -> int:
     settings = ("problem.kind=torch", f"problem.workload={file}:make")
     options = (word for setting in settings for word in ("--set", setting))
     _print_next_step(file, "plan", "smoke", *options)
-    _print_benchmark_step("run", "--workload", f"{file}:make", "--set", WIDER_TEMPLATE)
+    _print_benchmark_step(
+        "run", "standard", "--workload", f"{file}:make", "--set", WIDER_TEMPLATE
+    )
     return 0
 
 
@@ -171,8 +173,8 @@ def _print_next_step(file: Path, *argv: str) -> None:
     printing.print_line(f"wrote {file}; edit it, then run: {command}")
 
 
-def _print_benchmark_step(verb: str, *options: str) -> None:
-    command = shlex.join(["dsgd-bench", verb, "standard", *options])
+def _print_benchmark_step(*argv: str) -> None:
+    command = shlex.join(["dsgd-bench", *argv])
     printing.print_line(f"to benchmark it: {command}")
 
 

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Run the trials of a study on MPI ranks and print the report. Finished trials
 are skipped, so the same command resumes an interrupted study. The study sweep
-trains over node counts and slowdowns, and standard is the benchmark;
+trains over node counts and slowdowns, and standard predicts from short trials;
 `dsgd-bench list studies` shows the others."""
 
 
@@ -64,7 +64,8 @@ def add_parser(subparsers: Subparsers) -> None:
         "run",
         DESCRIPTION,
         "dsgd-bench run sweep",
-        "mpiexec -n 8 dsgd-bench run standard",
+        "mpiexec -n 8 dsgd-bench run sweep --confirm",
+        "dsgd-bench run sweep --parameters 25.6M --gradient-time 87ms --probe-forms",
         "dsgd-bench run standard --size small",
         "mpiexec -n 3 dsgd-bench run smoke --set study.ranks=all --transport mpi",
         "dsgd-bench run straggler --machine laptop --set study.repeats=5",

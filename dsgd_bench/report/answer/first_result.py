@@ -30,7 +30,7 @@ def format_first_result(study: StudyReport) -> str:
     lines = [
         state,
         "",
-        f"A small network trained to {trial.target}, with {name_slowdown(trial)}:",
+        f"A small model trained to {trial.target}, with {name_slowdown(trial)}:",
         "",
         renderers.render_text(_build_table(study), WIDTH),
         "",

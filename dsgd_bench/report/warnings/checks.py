@@ -19,7 +19,7 @@ from dsgd_bench.analysis.aggregation import group_runs, missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.baseline_forms import WITHOUT_STRAGGLER, list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
-from dsgd_bench.analysis.display_names import name_kind, name_slowdown
+from dsgd_bench.analysis.display_names import name_kind, name_label, name_slowdown
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.recorded_series import (
     RecordedSeries,
@@ -40,7 +40,7 @@ from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import JOB, LOG
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.conditions import describe_configs, label_slowdowns
+from dsgd_bench.report.conditions import describe_configs, name_config
 from dsgd_bench.report.provenance import (
     flatten_provenance,
     machine_settings,
@@ -146,7 +146,7 @@ def check_crashed(context: WarningContext) -> Iterator[str]:
     for config, runs in _runs_with_status(context, "crashed"):
         reason = next((run.reason for run in runs if run.reason), "")
         yield (
-            f"{_config_label(config)}: {_count_runs(runs, config)} crashed"
+            f"{name_config(config)}: {_count_runs(runs, config)} crashed"
             f"{_parenthesize(reason)}. No time is shown for"
             f" a crashed run. See {LOG} in {runs[0].trial.id}/, then run the study"
             " again: finished trials are skipped."
@@ -282,7 +282,7 @@ def check_diverged(context: WarningContext) -> Iterator[str]:
         trial = runs[0].trial
         advice = RETUNE if trial.tuning else divergence_advice(trial.settings)
         yield (
-            f"{_config_label(config)}: {_count_runs(runs, config)} diverged, so the"
+            f"{name_config(config)}: {_count_runs(runs, config)} diverged, so the"
             f" time per epoch is not meaningful. {advice}"
         )
 
@@ -679,7 +679,7 @@ def check_rma_progress(context: WarningContext) -> Iterator[str]:
     affected = [run for run in runs if _non_passive_verdicts(run.progress)]
     if not affected:
         return
-    names = ", ".join(dict.fromkeys(run.trial.algorithm for run in affected))
+    names = ", ".join(dict.fromkeys(name_kind(run.trial.algorithm) for run in affected))
     count = f"In {len(affected)} of {len(runs)} asynchronous runs ({names}), RMA"
     if waiting := [r for r in affected if "waits" in _non_passive_verdicts(r.progress)]:
         remedy = (
@@ -721,9 +721,11 @@ def check_pauses(context: WarningContext) -> Iterator[str]:
     """Warn if waiting at pauses for evaluations or checkpoints has slowed a run."""
     run = max(context.rows, key=lambda run: run.times.pause_fraction, default=None)
     if run is not None and run.times.pause_fraction > MAX_PAUSE_FRACTION:
-        slowdown = "" if run.trial.slowdown == "none" else f" ({run.trial.slowdown})"
+        slowdown = (
+            "" if run.trial.slowdown == "none" else f" ({name_slowdown(run.trial)})"
+        )
         yield (
-            f"The workers of {run.trial.label}{slowdown} spent"
+            f"The workers of {name_label(run.trial.label)}{slowdown} spent"
             f" {100 * run.times.pause_fraction:.0f} % of the measured time waiting for"
             " the last worker and the last message before a pause. Without pauses the"
             " run would be up to that much faster. Raise measure.evaluate_every or"
@@ -943,14 +945,6 @@ def _parenthesize(reason: str) -> str:
 
 def _count_runs(runs: Sequence[RunMetrics], config: ConfigSummary) -> str:
     return f"{len(runs)} of {len(config.group.rows)} runs"
-
-
-def _config_label(config: ConfigSummary) -> str:
-    """Return a configuration's label: its case, algorithm and slowdown."""
-    parts = [config.case, config.name]
-    if config.group.first.trial.slowdown != "none":
-        parts.append(label_slowdowns([config])[config.trial.slowdown])
-    return ", ".join(part for part in parts if part)
 
 
 def _lacks_balancing(configs: Sequence[ConfigSummary]) -> bool:

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from statistics import median
 
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.gpu_path import NCCL, find_gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host.network_paths import UNUSED_RDMA_REMEDY
@@ -92,8 +93,8 @@ def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:
     yield (
         f"Loading data decided the times of {len(slowed)} of {len(rows)} runs: a worker"
         f" spent up to {format_percent(worst.times.loading_fraction)} % of its time on"
-        f" it ({worst.trial.algorithm}). That hides the differences in communication."
-        f" {remedy}"
+        f" it ({name_kind(worst.trial.algorithm)}). That hides the differences in"
+        f" communication. {remedy}"
     )
 
 
@@ -119,7 +120,7 @@ def check_excess_traffic(runs: Sequence[RunMetrics]) -> Iterator[str]:
     affected = defaultdict(list)
     for (explanation, algorithm), values in ratios.items():
         if (ratio := median(values)) > MAX_NIC_RATIO:
-            affected[explanation].append(f"{algorithm} ({ratio:.1f} times)")
+            affected[explanation].append(f"{name_kind(algorithm)} ({ratio:.1f} times)")
     for explanation, algorithms in affected.items():
         yield (
             "The links carried more than the recorded bytes of"

@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 from math import inf, sqrt
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.analysis.expectations.findings import config_label
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.size_sweeps import find_size_sweeps
 from dsgd_bench.analysis.sweeps import compare_best
 from dsgd_bench.io.phrases import join_first
+from dsgd_bench.report.conditions import name_config
 
 MAX_LISTED = 6
 """Number of configurations that a warning lists before it counts the rest."""
@@ -17,7 +17,7 @@ MAX_LISTED = 6
 def check_partly_tuned(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn if tuned and untuned algorithms are ranked together."""
     untuned = [
-        config_label(config)
+        name_config(config)
         for ranking in _rankings(configs)
         if any(config.group.tuning for config in ranking)
         for config in ranking
@@ -41,7 +41,7 @@ def check_unequal_effort(configs: Sequence[ConfigSummary]) -> Iterator[str]:
         tuned = [(c.group.tuning.trials, c) for c in ranking if c.group.tuning]
         tuned.sort(key=lambda pair: pair[0])
         if tuned and tuned[0][0] != tuned[-1][0]:
-            extremes = (f"{n} for {config_label(c)}" for n, c in (tuned[0], tuned[-1]))
+            extremes = (f"{n} for {name_config(c)}" for n, c in (tuned[0], tuned[-1]))
             yield (
                 f"The searches had unequal numbers of trials ({'; '.join(extremes)}),"
                 " which favors the algorithms with more. Tune all algorithms together,"
@@ -52,7 +52,7 @@ def check_unequal_effort(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 def check_range_edges(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn about chosen values at the edge of their search range."""
     at_edge = [
-        f"{' and '.join(record.at_edge)} of {config_label(config)}"
+        f"{' and '.join(record.at_edge)} of {name_config(config)}"
         for config in configs
         if (record := config.group.tuning) and record.at_edge and not config.is_control
     ]
@@ -88,7 +88,7 @@ def check_unscaled_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
                     f"Going from {small.ranks} to {large.ranks} ranks gains little,"
                     " because the learning rate does not grow with the global batch."
                     f" Set optimizer.reference_batch = {_global_batch(small)} to scale"
-                    " it, or search the rates with --tune."
+                    " it, or search it with --tune."
                 )
                 return
 

@@ -185,9 +185,9 @@ def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None
     seconds = None if None in estimates else sum(filter(None, estimates))
     setup.admit(seconds)
     kinds = sorted({task.row.kind for task in tasks.values() if task.is_search})
-    work = "checking the other algorithms' rates"
+    work = "checking the other algorithms' learning rates"
     if kinds:
-        work = f"searching the rates of {', '.join(kinds)}"
+        work = f"searching the learning rates of {', '.join(kinds)}"
     duration = f"; about {format_roughly(seconds)}" if seconds else ""
     setup.announce(f"Pilot: {work} on this CPU{duration}.")
     for path, task in tasks.items():
@@ -199,8 +199,8 @@ def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None
                 row = task.run()
             except Exception as error:  # noqa: BLE001 (the other rows can still run)
                 setup.announce(
-                    f"warning: {task.row.kind} keeps an untested rate, because its "
-                    f"simulation failed ({loader.describe_failure(error)})"
+                    f"warning: {task.row.kind} keeps an untested learning rate, "
+                    f"because its simulation failed ({loader.describe_failure(error)})"
                 )
                 continue
             record.write(path, PilotRecord(None, None, None, searches=(row,)))
@@ -208,7 +208,7 @@ def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None
             form = " with large messages" if row.accumulation > 1 else ""
             setup.announce(
                 f"{row.kind}{form} was unstable, and gets 1/{task.row.lr / row.lr:.0f} "
-                "of its derived rate."
+                "of its derived learning rate."
             )
 
 
@@ -334,7 +334,7 @@ def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
         momentum = f", Nesterov momentum {first.momentum}" if first.momentum else ""
         lines += [
             f"    # all-reduce on {reference.ranks} ranks: lr {first.lr}{momentum}",
-            "    # the other rates follow from it; the report lists them",
+            "    # the other learning rates follow from it; the report lists them",
         ]
     optimizer = reference.optimizer
     if optimizer.scaling == "auto" and optimizer.kind in ADAM_KINDS:

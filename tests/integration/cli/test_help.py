@@ -104,11 +104,27 @@ def test_help_imports_neither_rich_nor_the_benchmarks():
 
 
 @pytest.mark.parametrize("command", [[], ["run"], ["simulate"], ["submit"]])
-def test_help_has_an_example_of_the_standard_benchmark(command, capsys):
+def test_help_begins_its_examples_with_the_sweep(command, capsys):
     with pytest.raises(SystemExit):
         dispatch.main([*command, "--help"])
     examples = capsys.readouterr().out.partition("examples:")[2]
-    assert re.search(r"dsgd-bench \w+ standard\b", examples)
+    assert re.match(r"\s+dsgd-bench \w+ sweep\b", examples)
+
+
+@pytest.mark.parametrize("command", ["run", "simulate", "submit", "plan"])
+def test_help_sets_the_options_of_the_standard_benchmark_apart(command, capsys):
+    with pytest.raises(SystemExit):
+        dispatch.main([command, "--help"])
+    general, standard = capsys.readouterr().out.split("only for the study standard:")
+    for flag in "--parameters", "--gradient-time", "--add", "--probe-forms":
+        assert f"\n  {flag} " in general
+    for flag in "--batch", "--workload", "--tokens":
+        assert f"\n  {flag} " in standard
+
+
+def test_a_new_algorithm_is_sent_to_the_sweep(tmp_path, capsys):
+    assert dispatch.main(["new", "algorithm", str(tmp_path / "mine.py")]) == 0
+    assert "dsgd-bench simulate sweep --add " in capsys.readouterr().out
 
 
 def test_bench_help_lists_every_benchmark():

@@ -53,7 +53,7 @@ def test_batch_norm_and_adamw_get_a_target_and_checked_rates(study_with):
     lines = []
     setup = PilotSetup(Path("results"), announce=lines.append)
     study = calibrate(study_with("BatchNorm1d"), setup)
-    assert "checking the other algorithms' rates" in " ".join(lines)
+    assert "checking the other algorithms' learning rates" in " ".join(lines)
     assert "warning" not in " ".join(lines)
     label_variance = 1.3  # 3 (1 - exp(-2)) / 2
     assert all(0 < trial.measure.target_loss < label_variance for trial in study.trials)

@@ -3,7 +3,7 @@
 import pytest
 
 from dsgd_bench.host.identity import expand_host_list
-from dsgd_bench.io.hostlist import format_hostlist
+from dsgd_bench.io.hostlist import format_hostlist, locate_hosts
 
 
 @pytest.mark.parametrize(
@@ -21,3 +21,9 @@ from dsgd_bench.io.hostlist import format_hostlist
 def test_a_host_list_expands_to_its_hosts_in_order(hosts, expected):
     assert format_hostlist(hosts.split()) == expected
     assert expand_host_list(expected) == list(dict.fromkeys(hosts.split()))
+
+
+def test_a_sentence_says_that_a_name_is_a_host():
+    assert locate_hosts(["vm", "vm"]) == " on host vm"
+    assert locate_hosts(["node2", "node1"]) == " on hosts node[1-2]"
+    assert locate_hosts([]) == ""

@@ -1,4 +1,6 @@
-"""The duration that a benchmark announces."""
+"""The duration that a run announces."""
+
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,3 +28,21 @@ def test_processes_share_the_trials_but_split_none(processes, turns, monkeypatch
     countdown.processes = processes
     countdown.expect(read_study("smoke", ["study.repeats=6"]).trials[:6])
     assert countdown.seconds_left == 10.0 * turns
+
+
+@pytest.mark.parametrize(("done", "pace"), [(1, 1.2), (5, 2.0), (20, 2.0)])
+def test_the_pace_replaces_the_estimate_gradually(done, pace, monkeypatch):
+    """Fifty trials are estimated at 10 s each, and the finished ones took 20 s."""
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr("dsgd_bench.study.countdown.time", clock)
+    monkeypatch.setattr(
+        "dsgd_bench.study.durations.estimate_trials", lambda *_: [10.0] * 50
+    )
+    trials = read_study("smoke", ["study.repeats=13"]).trials[:50]
+    countdown = Countdown()
+    countdown.expect(trials)
+    countdown.estimate_training()
+    for trial in trials[:done]:
+        countdown.complete(trial, has_finished=True)
+    clock.monotonic = lambda: 20.0 * done
+    assert countdown.seconds_left == pytest.approx(pace * 10.0 * (50 - done))

@@ -3,6 +3,7 @@
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
@@ -190,7 +191,7 @@ def test_warns_about_missing_rma_progress(study, verdict, thread):
     synthetic.save(toy, study)
     result = report.read_report(study)
     assert "In 1 of 2 asynchronous runs" in warning_text(result)
-    assert "asynchronous runs (adpsgd)" in warning_text(result)
+    assert "asynchronous runs (AD-PSGD)" in warning_text(result)
     expected = "made no progress" if verdict == "waits" else "only with a progress"
     assert expected in warning_text(result)
     assert ("Set progress" in warning_text(result)) is not thread
@@ -336,3 +337,15 @@ def test_only_a_fallback_from_nccl_is_another_setup(tmp_path, library, is_mixed)
         synthetic.save(toy, tmp_path / "gpus")
     result = report.read_report(tmp_path / "gpus")
     assert ("mixed-provenance" in warning_kinds(result)) == is_mixed
+
+
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_a_warning_names_large_messages_as_the_table_does(tmp_path):
+    small = synthetic.make_trial("dasgd")
+    large = replace(small, compute=replace(small.compute, parameters=2_560_000))
+    synthetic.save(synthetic.make_trace(small), tmp_path / "study")
+    trace = synthetic.make_trace(small)
+    trace.trial, trace.status = large, "diverged"
+    synthetic.save(trace, tmp_path / "study")
+    text = warning_text(read_report(tmp_path / "study"))
+    assert "large messages of 2.56M parameters, DASGD" in text

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs, summarize
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.report.tables.results import time_fractions
@@ -81,8 +82,8 @@ def print_answer(algorithm, ratios, provenance=OPEN_MPI, model_bytes=10**8):
 )
 def test_answer_states_the_excess_and_its_cause(algorithm, provenance, names_component):
     answer = print_answer(algorithm, [1.9, 2.0, 2.1], provenance)
-    assert f"! The links carried more than the recorded bytes of {algorithm}" in answer
-    assert "(2.0 times), which can change the ranking" in answer
+    assert "! The links carried more than the recorded bytes of" in answer
+    assert f"{name_kind(algorithm)} (2.0 times), which can change the ranking" in answer
     assert ("osc/rdma" in answer) == names_component
 
 

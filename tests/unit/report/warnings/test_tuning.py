@@ -8,9 +8,9 @@ from tests.support.runs.tuned_runs import runs, straggler_study, study_of, swept
 @pytest.mark.parametrize(
     ("options", "kind", "text"),
     [
-        ({"tuned": False}, "partly-tuned", "adpsgd, untuned"),
-        ({"trials": 48}, "unequal-tuning", "12 for allreduce; 48 for adpsgd"),
-        ({"at_edge": ("optimizer.lr",)}, "range-edge", "optimizer.lr of adpsgd"),
+        ({"tuned": False}, "partly-tuned", "they are: AD-PSGD."),
+        ({"trials": 48}, "unequal-tuning", "12 for all-reduce; 48 for AD-PSGD"),
+        ({"at_edge": ("optimizer.lr",)}, "range-edge", "optimizer.lr of AD-PSGD"),
     ],
 )
 def test_warns_about_an_unfair_search(options, kind, text):

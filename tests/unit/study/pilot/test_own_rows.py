@@ -90,7 +90,7 @@ def test_only_a_rate_that_diverges_on_a_seed_is_halved(limits):
     for kind, trial in by_kind(calibrated(OWN, *SMALL, announce=lines.append)).items():
         expected = digits[kind].optimizer.lr / (8 if kind == "dasgd" else 2)
         assert trial.optimizer.lr == pytest.approx(expected, rel=0.01)
-    assert "dasgd was unstable, and gets 1/4 of its derived rate." in lines
+    assert "dasgd was unstable, and gets 1/4 of its derived learning rate." in lines
 
 
 def test_a_wider_study_keeps_the_earlier_trials(limits):
@@ -166,7 +166,7 @@ def test_a_plug_in_copy_of_ad_psgd_needs_as_few_epochs():
     changes, lines = (*SMALL, "algorithm.kind=mine.py:adpsgd"), []
     (trial,) = calibrated(*changes, announce=lines.append).trials
     (line,) = lines
-    assert "searching the rates of" in line
+    assert "searching the learning rates of" in line
     assert "; about " in line
     (row,) = find_record(read_study("sweep", changes), Path("results")).searches
     (shipped,) = (
