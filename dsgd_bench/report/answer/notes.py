@@ -165,6 +165,9 @@ def describe_setup(columns: Sequence[Column]) -> str:
     networks = {row.trial.factors.get(labels.NETWORK_NAME_KEY) for row in rows}
     if len(networks) == 1 and all(networks):
         parts.append(f"on {networks.pop()}")
+    carriers = {run.traffic.network for row in rows for run in row.group.rows}
+    if known := sorted(filter(None, carriers)):
+        parts.append(f"over {join_names(known, 'or')}")
     models = list(filter(None, (find_emulated_model(row.group.first) for row in rows)))
     devices = {row.trial.factors.get("compute.device", "cpu") for row in rows}
     is_on_mpi = all(row.group.first.fabric == "mpi" for row in rows)
