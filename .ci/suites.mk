@@ -4,6 +4,7 @@
 .PHONY: test-kernels test-hiprtc test-nccl install-packages install-slurm install-iproute2
 .PHONY: install-simgrid install-chromium test-slurm test-hosts install-libraries
 .PHONY: test-libraries test-simgrid test-wheel test-page test-gpu fuzz chaos coverage
+.PHONY: install-rdma test-rdma
 
 # Each pytest command is a target suite-NAME, which leaves the outcome and duration
 # of every case in build/tests. SAMPLE=1 reduces it to the cases that .ci/run runs.
@@ -215,6 +216,16 @@ install-libraries: install ## install builds of Open MPI, MPICH and MVAPICH into
 
 test-libraries: install-libraries ## run the core algorithms on these builds, through MPI=system
 	$(call suites,libraries)
+
+install-rdma: install
+	@jobs/emulate/verbs.sh install || echo "the guest cannot be installed; its tests are skipped"
+	$(PYTHON) tests/integration/libraries/builds.py openmpi
+
+test-rdma: install-rdma ## run a reduced sweep over verbs, in a virtual machine with Soft-RoCE
+	$(call suites,rdma)
+
+suite-rdma: install
+	$(PYTEST) tests/integration/rdma
 
 test-simgrid: install install-simgrid ## compare simulated messages with those of SimGrid
 	$(call suites,simgrid)
