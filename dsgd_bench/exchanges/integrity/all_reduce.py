@@ -7,6 +7,7 @@ mean. Each rank therefore keeps a sample of its vector before and after an all-r
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
+from types import TracebackType
 from typing import Any
 
 import numpy as np
@@ -136,6 +137,11 @@ class _RecordedReduction:
     def __enter__(self) -> None:
         self._reduction.__enter__()
 
-    def __exit__(self, *exception: object) -> None:
-        self._reduction.__exit__(*exception)
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._reduction.__exit__(exc_type, exc, traceback)
         self._record_result()
