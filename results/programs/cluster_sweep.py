@@ -16,17 +16,19 @@ from collections import defaultdict
 from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
+from typing import cast
 
 import numpy as np
 from msgspec import structs
 from result_files import markdown, read_rows
 from sweep_results import Record, write_records
 
+from dsgd_bench.analysis.metrics.trace_metrics import target_metrics
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config import naming
 from dsgd_bench.config.cells import form_choice, open_forms
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import FormChoice, Trial
 from dsgd_bench.study import simulation
 from dsgd_bench.trace import merging, open_trace, time_to_target
 from dsgd_bench.trace.reader import Trace
@@ -90,7 +92,7 @@ def train_until(trial: Trial, limit: float, folder: Path) -> float:
 
 def read_seconds(trace: Trace) -> float:
     """Return a trial's time to target; infinity if it missed."""
-    return trace.time_to_target.sustained.seconds or math.inf
+    return target_metrics(trace).seconds or math.inf
 
 
 def compare_forms(network: str, results: Path) -> Iterator[Record]:
@@ -105,7 +107,8 @@ def compare_forms(network: str, results: Path) -> Iterator[Record]:
         trial, seconds = chosen.trial, read_seconds(chosen)
         trained = [trace.trial.algorithm for trace in traces]
         limit, faster = seconds / MARGIN, ""
-        for count, width in product(trial.choice.accumulations, trial.choice.widths):
+        choice = cast(FormChoice, trial.choice)
+        for count, width in product(choice.accumulations, choice.widths):
             form = trial.with_form(open_forms.find_option(trial, count, width), width)
             if form.algorithm in trained:
                 continue
