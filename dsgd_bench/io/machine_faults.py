@@ -75,4 +75,6 @@ def find_fault(reason: str) -> MachineFault | None:
 
 def with_host(reason: str) -> str:
     """Return a reason with the name of this host, if the machine is at fault."""
+    if WRONG_DATA in reason:  # it names the affected hosts, which may be others
+        return reason
     return f"on {platform.node()}, {reason}" if find_fault(reason) else reason

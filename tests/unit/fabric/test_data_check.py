@@ -6,7 +6,7 @@ from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.data_check import check_transfers
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow
-from dsgd_bench.io.machine_faults import find_fault
+from dsgd_bench.io.machine_faults import find_fault, with_host
 
 
 def check(nodes):
@@ -46,3 +46,4 @@ def test_wrong_data_from_one_rank_fails_on_all(damage, monkeypatch):
     assert "test reads on b," in message
     assert "export UCX_MEM_EVENTS=n" in message
     assert "UCX_MEM_EVENTS=n" in find_fault(message).remedy
+    assert with_host(message) == message

@@ -370,3 +370,17 @@ def test_the_default_answer_has_at_most_30_lines():
     text = "\n".join(brief.render([study], 80))
     assert "8 ranks on 2 cores" in text
     assert len(text.strip().splitlines()) <= 30, text
+
+
+@pytest.mark.parametrize(
+    ("networks", "text"),
+    [(["RDMA", None], "over RDMA"), (["TCP", "RDMA"], "over RDMA or TCP")],
+)
+def test_the_setup_names_the_network(networks, text):
+    runs = make_runs("sgp", 1.0) + make_runs("allreduce", 1.3)
+    assert "RDMA" not in note(answer(runs), "Set-up")
+    overview = answer(
+        replace(run, traffic=replace(run.traffic, network=network))
+        for run, network in zip(runs, networks, strict=True)
+    )
+    assert text in note(overview, "Set-up")
