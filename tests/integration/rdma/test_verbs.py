@@ -173,4 +173,4 @@ def test_doctor_notices_a_fallback_to_tcp_and_a_low_limit():
     command = ["prlimit", f"--memlock={2**23}", *COMMAND, "doctor", "--ranks=3"]
     output = run_in_guest("doctor", variables, *command).output
     assert "an active RDMA port that MPI did not use" in output
-    assert "(ulimit -Hl) is 8 MiB on a,b" in output
+    assert "(ulimit -Hl) is 8 MiB on hosts a,b" in output

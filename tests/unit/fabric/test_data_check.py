@@ -43,7 +43,7 @@ def test_wrong_data_from_one_rank_fails_on_all(damage, monkeypatch):
 
     monkeypatch.setattr(StrictWindow, "get", get)
     (message,) = set(check("aab"))
-    assert "test reads on b," in message
+    assert "test reads on host b," in message
     assert "export UCX_MEM_EVENTS=n" in message
     assert "UCX_MEM_EVENTS=n" in find_fault(message).remedy
     assert with_host(message) == message
