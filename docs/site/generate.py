@@ -151,7 +151,8 @@ def command(
     if own := [row for row in rows if row not in run_rows]:
         yield table(("argument", "meaning"), own)
     if shared := [row[0] for row in rows if row in run_rows]:
-        yield f"As in [`run`](#run): {', '.join(shared)}."
+        flags = (re.sub(r" [^-].*", "`", usage) for usage in shared)  # without values
+        yield f"As in [`run`](#run): {', '.join(flags)}."
     for subname, subparser in subcommands(parser).items():
         yield from command(f"{name} {subname}", subparser)
 
