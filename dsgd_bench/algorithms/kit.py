@@ -74,6 +74,7 @@ from dsgd_bench.exchanges.servers.parameter_server import (
 )
 from dsgd_bench.exchanges.servers.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sixteen_bit.model_average import model_average
+from dsgd_bench.exchanges.sums.running_sums import RunningSums, suits_running_sums
 from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas, create_sum_replicas
 from dsgd_bench.spec.ranges import (
     ChunkCount,
@@ -124,6 +125,7 @@ __all__ = [
     "PositiveInt",
     "Replicas",
     "RestartingParameterServer",
+    "RunningSums",
     "ScheduledPushSum",
     "SearchSpace",
     "ServerCount",
@@ -162,5 +164,6 @@ __all__ = [
     "period",
     "push_sum",
     "server_vectors",
+    "suits_running_sums",
     "to_neighbors",
 ]
