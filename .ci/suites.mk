@@ -224,8 +224,9 @@ install-rdma: install
 test-rdma: install-rdma ## run a reduced sweep over verbs, in a virtual machine with Soft-RoCE
 	$(call suites,rdma)
 
+# A guest uses one core, and the tests of a library share its run.
 suite-rdma: install
-	$(PYTEST) tests/integration/rdma
+	$(PYTEST) -n 2 --dist loadgroup tests/integration/rdma
 
 test-simgrid: install install-simgrid ## compare simulated messages with those of SimGrid
 	$(call suites,simgrid)

@@ -117,7 +117,10 @@ def in_shared_memory(tmp_path_factory):
     return read_traces(folder)
 
 
-@pytest.fixture(scope="module", params=LIBRARIES)
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(x, marks=pytest.mark.xdist_group(x)) for x in LIBRARIES],
+)
 def sweep(request):
     library = request.param
     if library == "openmpi" and not OPEN_MPI.is_installed:
