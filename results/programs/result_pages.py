@@ -37,6 +37,7 @@ import sample_factors
 import slow_links
 import speed
 import standard_results
+import sweep_checks
 import sweep_results
 import time_to_loss
 from result_files import DATA, ROOT, output
@@ -61,6 +62,7 @@ TABLES = [
         slow_links,
         speed,
         standard_results,
+        sweep_checks,
         sweep_results,
         time_to_loss,
     )
