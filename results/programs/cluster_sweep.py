@@ -45,7 +45,7 @@ OPTIONS = (
 )
 
 SETUP_SECONDS = 4.0
-"""Time around each trial and probe at this size; see docs/results/cluster-sweep.md."""
+"""Assumed time for the set-up and the evaluation of each trial and probe."""
 
 MARGIN = 1.1
 
@@ -144,9 +144,6 @@ def cluster_sweep_table() -> str:
     return markdown(header, lines)
 
 
-TABLES = (cluster_sweep_table,)
-
-
 def main(folder: Path) -> None:
     """Measure the costs first, because the other forms take much longer."""
     for network in NETWORKS:
@@ -154,6 +151,7 @@ def main(folder: Path) -> None:
     gc.freeze()
     for name, measure in (COSTS, list_costs), (FORMS, compare_forms):
         write_records(name, [row for x in NETWORKS for row in measure(x, folder / x)])
+    print(cluster_sweep_table())
 
 
 if __name__ == "__main__":

@@ -183,7 +183,7 @@ def _needs_searched_epochs(trial: Trial) -> bool:
     """Return whether nothing makes the target harder to reach than in the search."""
     measure, searched = trial.measure, protocols.CURRENT.measure
     is_easier = (measure.target_loss or 0) >= searched["target"]["loss"]
-    return is_easier and measure.average_window == searched["average_window"]
+    return bool(is_easier and measure.average_window == searched["average_window"])
 
 
 def _build_record(
