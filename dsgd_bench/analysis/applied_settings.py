@@ -4,10 +4,20 @@ from msgspec import structs
 
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis import labels
+from dsgd_bench.config.cells.searches import BUDGET_MARGIN
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.spec.trial import Trial
 
 HEADINGS = {"rate": "learning rate, momentum", "budget": "budget", "target": "target"}
+
+NOTES = (
+    "Each value is written, searched, from the pilot or a default, in that order.",
+    "Writing the learning rate or the momentum gives the other its default. A written"
+    " rate or budget is scaled from study.reference_ranks, and forms.grow_budget scales"
+    " the budget with the accumulation.",
+    f"A searched budget is {BUDGET_MARGIN} times as large if a written setting could"
+    " slow the training.",
+)
 
 
 def describe_applied(trial: Trial, algorithm: Algorithm) -> dict[str, str]:

@@ -40,16 +40,19 @@ def plan_confirmation(study: Study, folder: Path) -> list[Trial]:
     requested = {trial_id(trial): trial for trial in _list_largest(study)}
     repeats = 1 + max(trial.repeat for trial in requested.values())
     summaries = compare_configs(group_runs(read_runs(study, folder)))
-    added = []
+    added, has_lead = [], False
     for configs in split_by_condition(summaries).values():
         is_requested = any(config.trial.id in requested for config in configs)
         if not (is_requested and (pair := choose_pair(configs))):
             continue
-        rows = pair.leader, pair.baseline
+        rows, has_lead = (pair.leader, pair.baseline), True
         condition = filter(None, (pair.leader.case, name_slowdown(pair.leader.trial)))
         names = f"{rows[0].name} against {rows[1].name} ({', '.join(condition)})"
         if not all(row.trial.id in requested for row in rows):
-            printing.print_stderr(f"cannot confirm {names}: the command must run both")
+            printing.print_stderr(
+                f"cannot confirm {names}, because an earlier command ran one of them: "
+                "give that command's --add or --set algorithm.kind again"
+            )
             continue
         printing.print_stderr(f"confirming {names} on {NEW_SEEDS} new seeds")
         # Without a third row, nothing tells the new seeds from the first ones.
@@ -59,7 +62,7 @@ def plan_confirmation(study: Study, folder: Path) -> list[Trial]:
                 trial = requested[row.trial.id]
                 seed = trial.seed - trial.repeat + repeat
                 added.append(structs.replace(trial, repeat=repeat, seed=seed))
-    if not added:
+    if not has_lead:
         printing.print_stderr("no clear lead over all-reduce to confirm")
     return added
 

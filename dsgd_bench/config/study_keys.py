@@ -233,7 +233,10 @@ def all_keys(*, with_settings: bool = True) -> Keys:
 
 def locate_key(key: str) -> str:
     """Return the full dotted name of a misplaced key; empty unless it is unique."""
-    full = [f"study.{name}" if "." not in name else name for name in all_keys()]
+    full = [
+        f"study.{name}" if "." not in name or name.startswith("budget.") else name
+        for name in all_keys()
+    ]
     full += ["study.repeats", "study.zip", "study.budget", "study.reference_ranks"]
     for name in own_batch.REPLACED_KEYS:  # the key for all algorithms is the usual one
         full.remove(f"algorithm.{name}")

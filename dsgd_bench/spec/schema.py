@@ -278,9 +278,11 @@ def read_table(
         invalid value.
     """
     if not isinstance(table, dict):
-        allowed = ", ".join(keys)
+        allowed, value = ", ".join(keys), format_value(table)
+        is_number = isinstance(table, int | float)
+        example = f": write {name}.KEY={value} with one of them" if is_number else ""
         raise ConfigError(
-            f"{name} is {format_value(table)} but must be a table of {allowed}"
+            f"{name} is {value} but must be a table of {allowed}{example}"
         )
     prefix = f"{name}." if name else ""
     owner = f" for {kind}" if kind else ""

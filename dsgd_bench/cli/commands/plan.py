@@ -12,7 +12,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.applied_settings import HEADINGS, describe_applied
+from dsgd_bench.analysis.applied_settings import HEADINGS, NOTES, describe_applied
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
@@ -151,6 +151,7 @@ def print_plan(study: Study, machine: Machine | None = None) -> None:
     print_unwrapped(console, _plan_table(study, costs))
     if any(trial.origins for trial in study.trials):
         print_unwrapped(console, _settings_table(study, costs))
+        console.print(" ".join(NOTES))
     for line in _describe_exclusions(study):
         console.print(line, soft_wrap=True)
     warnings = [message for cost in costs for message in _recording_warnings(cost)]

@@ -174,6 +174,8 @@ def describe_setup(columns: Sequence[Column]) -> str:
     if "cuda" in devices or (models and is_on_mpi):
         names = sorted("GPUs" if device == "cuda" else "CPUs" for device in devices)
         parts.append(f"on {join_names(names)}")
+    if is_on_mpi and not (known or models) and all(x.trial.nodes == 1 for x in rows):
+        parts.append("on one host")
     return ", ".join(parts) + "." + (f" {_describe_ballast(models)}" if models else "")
 
 

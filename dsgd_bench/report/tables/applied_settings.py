@@ -12,11 +12,6 @@ if TYPE_CHECKING:
 
 TITLE = "Applied settings"
 
-NOTES = (
-    "Each value is written in the study, searched, from the pilot or a default, in that"
-    " order. Searches and pilots use none of the seeds of the reported results.",
-)
-
 
 class _Cell(NamedTuple):
     algorithm: str

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from dsgd_bench.analysis.applied_settings import NOTES as APPLIED_NOTES
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
     applied_settings,
@@ -45,7 +46,7 @@ def sections(studies: Sequence[StudyReport]) -> Iterator[TableSection]:
 def _search_sections(study: StudyReport) -> Iterator[TableSection]:
     if applied := applied_settings.build_table(study):
         title = f"{study.name}: {applied_settings.TITLE}"
-        yield TableSection(title, applied, applied_settings.NOTES)
+        yield TableSection(title, applied, APPLIED_NOTES)
     searches = tuning.search_rows(study)
     if searches and not (applied and all(row.record.global_batch for row in searches)):
         table = tuning.tuning_table(searches, tuning.REPORT_COLUMNS)

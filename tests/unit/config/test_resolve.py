@@ -10,6 +10,7 @@ from dsgd_bench.config.cells import resolve, search_fit
 from dsgd_bench.config.cells.protocols import CURRENT
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.report.tables import applied_settings
 
 CELL = "algorithm.kind=sgp", "slowdown.kind=none", "study.ranks=8"
@@ -106,3 +107,16 @@ def test_the_plan_and_the_report_show_the_applied_rate(capsys, tmp_path):
     for text in capsys.readouterr().out, repr(table):
         assert "0.05, 0.3 (written)" in text
         assert "0.1 (default)" in text
+
+
+@pytest.mark.parametrize(
+    ("change", "advice"),
+    [
+        ("epochs=2", "study.budget.epochs"),
+        ("study.budget=2", "study.budget.KEY=2"),
+        ("measure.target=0.05", "measure.target.KEY=0.05"),
+    ],
+)
+def test_an_incomplete_key_gets_its_whole_name(change, advice):
+    with pytest.raises(ConfigError, match=advice):
+        read_cell(change)
