@@ -57,6 +57,9 @@ REDUCTIONS = (
     "forms.accumulation=[1]",
     "problem.batch=16",
     "optimizer.lr=0.2",
+    # OSGP's schedule would follow the progress of all ranks, and thus their timing.
+    "optimizer.schedule.kind=constant",
+    "optimizer.schedule.warmup_fraction=0",
     "measure.target={loss=2.1}",
     "measure.snapshots=4",
     "measure.sample=64",
@@ -143,8 +146,10 @@ def test_synchronous_losses_equal_those_in_shared_memory(sweep, in_shared_memory
     # The placement changes the order of a sum, and where it is rounded to 16 bits.
     for width, tolerance in ("float32", 1e-5), ("bfloat16", 1e-2):
         for kind in ("allreduce-bucketed", "odsgd-colocated", "osgp"):
-            losses = traces[kind, width]["loss"]
-            expected = in_shared_memory[kind, width]["loss"]
+            # OSGP's ranks share their budget, so they end some steps apart.
+            steps = slice(9 if kind == "osgp" else None)
+            losses = traces[kind, width]["loss"][:, steps]
+            expected = in_shared_memory[kind, width]["loss"][:, steps]
             np.testing.assert_allclose(losses, expected, tolerance, err_msg=kind)
 
 
