@@ -315,6 +315,6 @@ _HEADING_FORMATS: dict[str, Callable[[str], str]] = {
     "budget.samples": "budget {} samples".format,
     "budget.samples_per_rank": "budget {} samples per rank".format,
     "budget.tokens": "budget {} tokens".format,
-    "budget.epochs": "budget {:g} epochs".format,
+    "budget.epochs": "budget {} epochs".format,
 }
 """Formats of the settings that the heading shows if all configurations share them."""

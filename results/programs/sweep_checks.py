@@ -41,7 +41,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
 from dsgd_bench.study.simulation import simulate_search_run
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import train
 from dsgd_bench.trace import merging
 
@@ -89,7 +89,7 @@ class Simulations:
             path.write_text(json.dumps(compute()))
         return json.loads(path.read_text())
 
-    def time_runs(self, trial: Trial, runs: Sequence[Run]) -> Array:
+    def time_runs(self, trial: Trial, runs: Sequence[RunSettings]) -> Array:
         """Return the seconds of each run."""
         plain = simplify(trial)
         name = f"epochs-{trial_id(plain)}-{zlib.crc32(repr(runs).encode())}"
@@ -104,7 +104,10 @@ class Simulations:
     def measure(self, variant: str, trial: Trial) -> dict[str, Any]:
         """Return the row of the data file for a trial, on the `CHECKING_SEEDS`."""
         optimizer, schedule = trial.optimizer, trial.optimizer.schedule
-        runs = [Run(optimizer.lr, optimizer.momentum, seed) for seed in CHECKING_SEEDS]
+        runs = [
+            RunSettings(optimizer.lr, optimizer.momentum, seed)
+            for seed in CHECKING_SEEDS
+        ]
         seconds = self.time_runs(trial, runs)
         reached = np.log(seconds[np.isfinite(seconds)])
         row = {
@@ -160,7 +163,7 @@ def simplify(trial: Trial) -> Trial:
     )
 
 
-def count_epochs(trial: Trial, runs: Sequence[Run]) -> list[float]:
+def count_epochs(trial: Trial, runs: Sequence[RunSettings]) -> list[float]:
     """Return the epochs to the target of each run."""
     curves = train(trial, runs, find_end=lambda done: max(c.crossing for c in done))
     return [curve.crossing for curve in curves]
@@ -218,7 +221,9 @@ def challenge(trial: Trial, simulations: Simulations) -> Trial:
             (round(effective_rate * growth**0.5 * factor * (1 - momentum), 4), momentum)
             for momentum, factor in product((0.8, 0.88, 0.93), (0.7, 1, 1.4, 2))
         ]
-        runs = [Run(*pair, seed) for pair in settings for seed in CHOOSING_SEEDS]
+        runs = [
+            RunSettings(*pair, seed) for pair in settings for seed in CHOOSING_SEEDS
+        ]
         means = simulations.time_runs(rival, runs).reshape(len(settings), -1).mean(1)
         lr, momentum = settings[means.argmin()]
         optimizer = replace(rival.optimizer, lr=lr, momentum=momentum)

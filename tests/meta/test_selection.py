@@ -66,6 +66,8 @@ def collected_files(command):
 def test_every_test_file_runs_with_the_ranks_that_it_needs(tier, pytestconfig):
     markers = {re.match(r"\w+", line)[0] for line in pytestconfig.getini("markers")}
     most_ranks = dict.fromkeys(ROOT.glob("tests/integration/gpu/test_*.py"), 0)
+    if "--all" not in tier:  # the emulated guest takes as long as all of CI
+        most_ranks |= dict.fromkeys(ROOT.glob("tests/integration/rdma/test_*.py"), 0)
     for command in list_tier_commands(*tier):
         ranks = int(command[command.index("-n") + 1]) if "--with-mpi" in command else 0
         for file in collected_files(command):

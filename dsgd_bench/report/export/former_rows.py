@@ -59,6 +59,7 @@ def _with_first_settings(trial: TrialInfo) -> TrialInfo:
     has_target = factors["measure.target.loss"] == FORMER.measure["target"]["loss"]
     if record and EPOCHS in record.chosen and has_target:
         record = structs.replace(record, default={EPOCHS: epochs})
+        factors[EPOCHS] *= count  # the budgets of a row's accumulations differed
     else:
         record = None
         if trial.origins.get("rate") != "written":

@@ -27,7 +27,7 @@ from dsgd_bench.study.stacked.grid_search import (
     Outcome,
     compare,
 )
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 
 BUDGET_INTERVALS, TIGHT_INTERVALS, MEDIAN_INTERVALS, SLOWEST_INTERVALS = 24, 18, 10, 13
 """Lengths in equal intervals: of the study's budget, of the shorter one that suffices
@@ -76,7 +76,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     if not runs.is_stacked:  # a seed may determine the data, and their lowest loss
         seeds.append(runs.reference.seed)
     for _ in range(rules.MAX_MOVES):
-        settings = [Run(lr, momentum, seed) for seed in seeds]
+        settings = [RunSettings(lr, momentum, seed) for seed in seeds]
         curves = runs.train_baseline(batches, budget, settings, intervals=intervals)
         full = [
             LossCurve(np.divide(c.epochs, budget), np.array(c.losses)) for c in curves
@@ -159,7 +159,7 @@ def _minimize_loss(
     runs = runs.with_target(None)
 
     def list_losses(seeds: Sequence[int], rates: Sequence[float]) -> list[float]:
-        settings = [Run(lr, momentum, seed) for lr in rates for seed in seeds]
+        settings = [RunSettings(lr, momentum, seed) for lr in rates for seed in seeds]
         losses = [c.losses[-1] for c in runs.train_baseline(batches, epochs, settings)]
         return list(np.reshape(losses, (len(rates), -1)).mean(axis=1))
 

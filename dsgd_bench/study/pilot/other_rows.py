@@ -24,7 +24,7 @@ from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.stacked import grid_search
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import GridResult, Outcome
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import can_stack, check_mixing, train
 
 CHECKED_RANKS, CHECKED_ACCUMULATION = 8, 4
@@ -82,7 +82,7 @@ class RowTask:
             self.row.lr,
             self.row.momentum,
         )
-        runs = [Run(lr, momentum, seed) for seed in seeds]
+        runs = [RunSettings(lr, momentum, seed) for seed in seeds]
         curves = train(self.trial, runs, find_end=_find_end_of_check)
         outcomes = [Outcome(lr, momentum, curves)]
         if any(_count_failures(outcomes[0])):
@@ -97,7 +97,9 @@ class RowTask:
         seeds = self.runs.list_seeds(8 if self._is_stacked else 2, 2)
         split = math.ceil(len(seeds) / 4)
         momenta = grid_search.MOMENTA if self.trial.optimizer.kind == "sgd" else (0.0,)
-        may_mix = check_mixing(self.trial, Run(start[0] / 4, start[1], seeds[0]))
+        may_mix = check_mixing(
+            self.trial, RunSettings(start[0] / 4, start[1], seeds[0])
+        )
         for factor in BUDGET_FACTORS:
             budget = self.row.budget * factor / BUDGET_FACTORS[0]
             trial = structs.replace(self.trial, budget=BudgetSpec(epochs=budget))

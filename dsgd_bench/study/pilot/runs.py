@@ -38,7 +38,7 @@ from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import GridResult
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.trace import merging
 
 SHORT_INTERVALS, FULL_INTERVALS = 3, 25
@@ -137,7 +137,7 @@ class PilotRuns:
         return replace(self, reference=structs.replace(self.reference, measure=measure))
 
     def train_baseline(
-        self, batches: int, epochs: float, runs: Sequence[Run], **options: Any
+        self, batches: int, epochs: float, runs: Sequence[RunSettings], **options: Any
     ) -> list[Curve]:
         """Train with `batches` of a worker in each step; see `stacked.runs.train`."""
         trial = self._build_search_trial(1, batches, epochs)
@@ -274,7 +274,7 @@ class PilotRuns:
             trial, optimizer=optimizer, budget=BudgetSpec(epochs=epochs)
         )
 
-    def _launch(self, trial: Trial, run: Run, machine: Machine) -> Curve:
+    def _launch(self, trial: Trial, run: RunSettings, machine: Machine) -> Curve:
         trial = structs.replace(
             trial,
             seed=run.seed,

@@ -13,7 +13,7 @@ from itertools import product
 import numpy as np
 
 from dsgd_bench.study.stacked.curves import Curve
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 
 MOMENTA = (0.0, 0.5, 0.75, 0.88, 0.94, 0.97, 0.985)
 RATE_RATIO = 1.4
@@ -102,7 +102,7 @@ def compare(
         crossings = np.reshape([curve.crossing for curve in curves], (-1, len(seeds)))
         return hold * min(known_epochs, float(crossings.max(axis=1).min()))
 
-    runs = [Run(*setting, seed) for setting in settings for seed in seeds]
+    runs = [RunSettings(*setting, seed) for setting in settings for seed in seeds]
     curves = iter(train(runs, find_end=find_end))
     return [Outcome(*setting, [next(curves) for _ in seeds]) for setting in settings]
 

@@ -21,7 +21,7 @@ from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial.loading import worker_batches
 
 
-class Run(NamedTuple):
+class RunSettings(NamedTuple):
     """The settings of one training; the rate is not scaled to the batch."""
 
     lr: float
@@ -36,7 +36,9 @@ class StackedProblem(ProblemExtras):
     momentum. A run with those two settings thus gets its plain gradient.
     """
 
-    def __init__(self, trial: Trial, inner: Stackable, runs: Sequence[Run]) -> None:
+    def __init__(
+        self, trial: Trial, inner: Stackable, runs: Sequence[RunSettings]
+    ) -> None:
         self._inner = inner
         self._shape = len(runs), inner.dimension
         self.dimension = math.prod(self._shape)

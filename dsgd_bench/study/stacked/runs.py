@@ -22,7 +22,7 @@ from dsgd_bench.problems.base import Problem, Stackable
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.simulation import simulate_in_memory
 from dsgd_bench.study.stacked.curves import Curve, CurveRecorder
-from dsgd_bench.study.stacked.problem import Run, StackedProblem
+from dsgd_bench.study.stacked.problem import RunSettings, StackedProblem
 
 GENERATED = "generated"
 """The data set that depends on the seed."""
@@ -33,7 +33,7 @@ MAX_STACK_BYTES = 2**21
 
 def train(
     trial: Trial,
-    runs: Sequence[Run],
+    runs: Sequence[RunSettings],
     *,
     intervals: int = 1,
     may_mix: bool = True,
@@ -79,7 +79,7 @@ def can_stack(trial: Trial, problem: Problem) -> bool:
     )
 
 
-def check_mixing(trial: Trial, run: Run) -> bool:
+def check_mixing(trial: Trial, run: RunSettings) -> bool:
     """Return whether a run ends at the same loss in a stack with other settings.
 
     That fails if the algorithm reads the rate, or is not linear in the gradient.
@@ -94,7 +94,7 @@ def check_mixing(trial: Trial, run: Run) -> bool:
 
 
 def _group_runs(
-    trial: Trial, problem: Problem, runs: Sequence[Run], *, may_mix: bool
+    trial: Trial, problem: Problem, runs: Sequence[RunSettings], *, may_mix: bool
 ) -> list[list[int]]:
     """Return the indices of the runs of each simulation."""
     optimizer, kind = trial.optimizer, trial.algorithm.kind
@@ -124,7 +124,7 @@ def _group_runs(
 
 
 def _build_stack(
-    trial: Trial, inner: Problem, runs: Sequence[Run]
+    trial: Trial, inner: Problem, runs: Sequence[RunSettings]
 ) -> tuple[Trial, Problem]:
     """Return the trial and the problem to simulate; shared settings are the trial's."""
     lr, momentum = 1.0, 0.0

@@ -17,7 +17,7 @@ from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, rules
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate, find_record
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
 from dsgd_bench.study.stacked.curves import Curve
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import train
 from tests.support.studies.tuning_studies import ids
 
@@ -153,7 +153,8 @@ def test_new_seeds_reach_the_target_which_can_be_pasted():
     study = calibrated(*changes)
     (trial,) = networks.with_simulated_network(study).trials
     runs = [
-        Run(trial.optimizer.lr, trial.optimizer.momentum, seed) for seed in range(8)
+        RunSettings(trial.optimizer.lr, trial.optimizer.momentum, seed)
+        for seed in range(8)
     ]
     assert sum(curve.crossing < math.inf for curve in train(trial, runs)) >= 7
     pasted = calibrated(*changes, f"measure.target.loss={trial.measure.target_loss}")
@@ -182,7 +183,7 @@ def test_a_search_run_on_mpi_equals_the_simulated_one():
     (trial,) = list_references(read_study("sweep"))
     (measured,), (simulated,) = (
         PilotRuns(trial, Path("runs"), machine).train_baseline(
-            8, 2.5, [Run(0.1, 0.9, 1)]
+            8, 2.5, [RunSettings(0.1, 0.9, 1)]
         )
         for machine in (Machine(), None)
     )

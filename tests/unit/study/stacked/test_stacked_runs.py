@@ -10,11 +10,11 @@ from dsgd_bench.config.cells.protocols import CURRENT
 from dsgd_bench.study import simulation
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import MOMENTA, RATE_RATIO, search_grid
-from dsgd_bench.study.stacked.problem import Run
+from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import check_mixing, train
 from dsgd_bench.trace import merging, time_to_target
 
-OTHERS = [Run(1e6, 0.9, 5), Run(0.01, 0.5, 6)]
+OTHERS = [RunSettings(1e6, 0.9, 5), RunSettings(0.01, 0.5, 6)]
 
 
 def build_trial(kind, *changes):
@@ -44,7 +44,7 @@ def build_trial(kind, *changes):
 def test_a_stacked_run_equals_the_simulated_trial(case):
     trial = build_trial(*case.split())
     variables = merging.assemble(simulation.simulate_curve(trial))
-    diverged, _, curve = train(trial, [*OTHERS, Run(0.1, 0.9, trial.seed)])
+    diverged, _, curve = train(trial, [*OTHERS, RunSettings(0.1, 0.9, trial.seed)])
     assert curve.losses[-1] == pytest.approx(variables["loss_of_mean"][-1], rel=0.01)
     samples = time_to_target.compute(variables, trial).samples
     assert 1536 * curve.crossing == pytest.approx(
@@ -57,7 +57,7 @@ def test_a_stacked_run_equals_the_simulated_trial(case):
 @pytest.mark.parametrize("data", ["digits", "generated"])
 def test_each_run_has_the_data_and_initial_model_of_its_seed(data):
     trial = build_trial("allreduce", f"problem.data={data}", "study.budget.steps=4")
-    curve = train(trial, [*OTHERS, Run(0.1, 0.9, 3)])[-1]
+    curve = train(trial, [*OTHERS, RunSettings(0.1, 0.9, 3)])[-1]
     shards = simulation.simulate_curve(structs.replace(trial, seed=3))
     expected = merging.assemble(shards)["loss_of_mean"][-1]
     assert curve.losses[-1] == pytest.approx(expected, rel=1e-4)
@@ -71,7 +71,9 @@ def test_each_run_has_the_data_and_initial_model_of_its_seed(data):
     ],
 )
 def test_an_update_that_is_not_linear_in_the_gradient_cannot_mix(case, expected):
-    assert check_mixing(build_trial(*case.split()), Run(0.1, 0.9, 0)) == expected
+    assert (
+        check_mixing(build_trial(*case.split()), RunSettings(0.1, 0.9, 0)) == expected
+    )
 
 
 @pytest.mark.parametrize(("power", "index"), [(0, 3), (6, 3), (-5, 5), (1, 0), (0, 6)])
