@@ -34,7 +34,7 @@ def test_the_jobs_of_all_node_counts_end_in_one_table(slurm):
     wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
     report = " ".join(slurm.dsgd_bench("report", "results/sweep").stdout.split())
     assert re.search(r"nodes 1 2 all-reduce( [\d.]+\*?){2} SGP( [\d.]+\*?){2}", report)
-    assert ", tuned." in report
+    assert ", tuned" in report
 
 
 @pytest.mark.skipif(not find_spec("torch"), reason="emulated GPUs need PyTorch")
