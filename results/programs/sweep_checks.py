@@ -261,12 +261,17 @@ def sweep_challengers() -> str:
     """Return the times of the best all-reduce, and of its best challenger."""
     lines = []
     for condition in (DELAYS, LARGE):
-        ours, theirs = (
+        shipped_seconds, challenger_seconds = (
             float(find_fastest(variant, condition, all_reduce=True)["seconds"])
             for variant in (SHIPPED, CHALLENGER)
         )
         lines.append(
-            [condition, f"{ours:.2f} s", f"{theirs:.2f} s", f"{ours / theirs:.2f}"]
+            [
+                condition,
+                f"{shipped_seconds:.2f} s",
+                f"{challenger_seconds:.2f} s",
+                f"{shipped_seconds / challenger_seconds:.2f}",
+            ]
         )
     return markdown(["all-reduce with", "shipped", CHALLENGER, "gain"], lines)
 
