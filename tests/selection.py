@@ -69,6 +69,29 @@ GUARDS = (
 )
 """Checks of the whole codebase, which CI runs however long they take."""
 
+SWEEP_COMMANDS = (
+    "integration/cli/test_confirm.py",
+    "integration/cli/test_first_result.py",
+    "integration/cli/test_first_study.py",
+    "integration/cli/test_help.py",
+    "integration/cli/test_rerun_disturbed.py",
+    "integration/cli/test_sweep.py",
+)
+"""The sweep's command-line tests, of which CI runs every case, whatever it costs."""
+
+EXTENSIONS = (
+    "algorithms/compressed",
+    "algorithms/gossip",
+    "algorithms/local_steps",
+    "algorithms/servers",
+    "unit/analysis/standard",
+    "unit/report/standard",
+    "unit/study/standard",
+    "unit/tools",
+    "unit/trial/standard",
+)
+"""The rivals and the tools beside the sweep, of which CI runs one case per function."""
+
 SELF_CONTAINED = ("integration/cli", "integration/compat")
 """The integration tests that need no ranks, root or extra packages."""
 
@@ -180,6 +203,8 @@ def pytest_collection_modifyitems(
         keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
     if option.sample:  # last, or a case that was never timed would take the place
         keep(lambda item: is_marked(item, "ci") or not is_expensive(item))
+        chosen = choose_per_function(items)
+        keep(lambda item: item in chosen or not is_within(item.path, *EXTENSIONS))
 
 
 def is_marked(item: pytest.Item, *names: str) -> bool:
@@ -202,6 +227,7 @@ def add_derived_markers(item: pytest.Item) -> None:
         is_quick = False
     sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
     applies = {
+        "ci": is_within(item.path, *SWEEP_COMMANDS),
         "contract": is_contract,
         "core": is_core and not is_slow and not is_marked(item, "one_rank"),
         "four_ranks": max(sizes, default=0) > 3,

@@ -13,11 +13,12 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.config.standard.benchmark_forms import BASELINE
-from dsgd_bench.host import provenance
+from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
 from dsgd_bench.study import memory, plan
+from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.trial.scoring.evaluation_limits import (
     BISECTION_EVALUATIONS,
     PASSES_PER_GRADIENT,
@@ -100,7 +101,9 @@ def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | Non
         cores = min(cores, provenance.usable_cores())
     training = max(cost.seconds - plan.TRIAL_OVERHEAD_SECONDS, computing / cores)
     training = min(training, trial.budget.seconds or math.inf)
-    return MPI_OVERHEAD_SECONDS + training + evaluating / cores
+    keeps_ranks = environment.is_rank() or identify_series(trial, machine) is not None
+    overhead = MPI_OVERHEAD_SECONDS if keeps_ranks else plan.TRIAL_OVERHEAD_SECONDS
+    return overhead + training + evaluating / cores
 
 
 def _count_evaluations(cost: plan.TrialCost, *, is_search: bool) -> float:

@@ -19,8 +19,11 @@ from dsgd_bench.trial import ballast
 MAX_RANKS_FOR_BOUND = 64
 """Above this size transfers count as blocking, because a bound takes O(n^2) time."""
 
-HOST_PASSES = 4
+HOST_PASSES = 8
 """Rough passes of a CPU over the ballast in a step: update, copies and averaging."""
+
+SETUP_PASSES = 360
+"""The time, in such passes, to allocate and touch its vectors, and for the warm-up."""
 
 
 def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
@@ -29,12 +32,22 @@ def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> 
     seconds = 0.0
     for links in _list_links(trial, machine, one_host=one_host):
         seconds = max(seconds, _exposed_transfer_seconds(trial, model_bytes, links))
+    return seconds + HOST_PASSES * _time_pass(trial, model_bytes, machine)
+
+
+def estimate_setup_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
+    """Return the seconds that ballast adds before and after a trial's steps."""
+    return SETUP_PASSES * _time_pass(trial, model_bytes, machine)
+
+
+def _time_pass(trial: Trial, model_bytes: int, machine: Machine) -> float:
+    """Return the seconds of a CPU's pass over the ballast; 0 if it makes none."""
+    one_host = memory.runs_on_this_host(machine) and not machine.slurm
     is_scaled = ballast.scales_bytes(trial, one_host=one_host)
-    if trial.compute.parameters and trial.compute.device == "cpu" and not is_scaled:
-        ranks_per_core = trial.mpi_ranks / (os.cpu_count() or 1) if one_host else 1
-        one_pass = BITS_PER_BYTE * model_bytes / CPU_UPDATE.rate
-        seconds += HOST_PASSES * one_pass * max(1, ranks_per_core)
-    return seconds
+    if is_scaled or not trial.compute.parameters or trial.compute.device != "cpu":
+        return 0.0
+    ranks_per_core = trial.mpi_ranks / (os.cpu_count() or 1) if one_host else 1
+    return BITS_PER_BYTE * model_bytes / CPU_UPDATE.rate * max(1, ranks_per_core)
 
 
 def estimate_all_reduce(trial: Trial, machine: Machine) -> float:

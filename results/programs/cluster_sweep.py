@@ -23,6 +23,7 @@ from msgspec import structs
 from result_files import markdown, read_rows
 from sweep_results import Record, write_records
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.trace_metrics import target_metrics
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config import naming
@@ -30,9 +31,10 @@ from dsgd_bench.config.cells import form_choice, open_forms
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import FormChoice, Trial
 from dsgd_bench.study import simulation
+from dsgd_bench.study.form_probes import build_probe
 from dsgd_bench.trace import merging, open_trace, time_to_target
 from dsgd_bench.trace.reader import Trace
-from dsgd_bench.trace.trials import PROBES
+from dsgd_bench.trace.trials import PROBES, TrialLocator
 
 COSTS, FORMS = "reference/cluster-sweep.csv", "reference/cluster-sweep-forms.csv"
 
@@ -41,11 +43,12 @@ NETWORKS = "ethernet-100", "ethernet-10"
 OPTIONS = (
     *("--parameters=25.6M", "--gradient-time=87ms", "--probe-forms", "--confirm"),
     *("--set=network.ranks_per_node=4", "--set=network.update.rate=100e9"),
-    *("--set=study.nodes=1,2,4", "--jobs=1"),
+    *("--set=study.nodes=1,2,4", "-j1"),
 )
 
-SETUP_SECONDS = 4.0
-"""Assumed time for the set-up and the evaluation of each trial and probe."""
+SETUP_SECONDS = 5.2
+"""Launch, set-up and evaluation of a trial with 25.6M parameters: the median of three
+on two nodes of the emulated Slurm."""
 
 MARGIN = 1.1
 
@@ -95,6 +98,18 @@ def read_seconds(trace: Trace) -> float:
     return target_metrics(trace).seconds or math.inf
 
 
+def list_widths(trial: Trial, results: Path) -> tuple[str, ...]:
+    """Return the widths that can win; 16 bits cannot if they never shorten a step."""
+    choice = cast(FormChoice, trial.choice)
+    if ALGORITHMS[trial.algorithm.kind].loses_messages:  # they also lower staleness
+        return choice.widths
+    places, steps = TrialLocator(results / "sweep" / PROBES), []
+    for width in choice.widths:
+        probe = build_probe(trial, choice.accumulations[0], width)
+        steps.append(np.nanmean(open_trace(places.of(probe).trace)["duration"]))
+    return choice.widths[:1] if steps[0] == min(steps) else choice.widths
+
+
 def compare_forms(network: str, results: Path) -> Iterator[Record]:
     """Yield each cell's chosen form, and any other that is faster by `MARGIN`."""
     cells = defaultdict(list)
@@ -108,7 +123,7 @@ def compare_forms(network: str, results: Path) -> Iterator[Record]:
         trained = [trace.trial.algorithm for trace in traces]
         limit, faster = seconds / MARGIN, ""
         choice = cast(FormChoice, trial.choice)
-        for count, width in product(choice.accumulations, choice.widths):
+        for count, width in product(choice.accumulations, list_widths(trial, results)):
             form = trial.with_form(open_forms.find_option(trial, count, width), width)
             if form.algorithm in trained:
                 continue
@@ -142,6 +157,9 @@ def cluster_sweep_table() -> str:
         lines.append((network, f"{hours:.1f}", minutes, f"{good} of {len(cells)}"))
     header = "network", "node-hours", "job on 4 nodes", "forms within 10 % of the best"
     return markdown(header, lines)
+
+
+TABLES = (cluster_sweep_table,)
 
 
 def main(folder: Path) -> None:

@@ -83,7 +83,8 @@ class Simulations:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
 
-    def _stored(self, name: str, compute: Callable[[], Any]) -> Any:
+    def store(self, name: str, compute: Callable[[], Any]) -> Any:
+        """Return a result, which is computed only once."""
         path = self._folder / f"{name}.json"
         if not path.exists():
             path.write_text(json.dumps(compute()))
@@ -93,13 +94,20 @@ class Simulations:
         """Return the seconds of each run."""
         plain = simplify(trial)
         name = f"epochs-{trial_id(plain)}-{zlib.crc32(repr(runs).encode())}"
-        epochs = self._stored(name, lambda: count_epochs(plain, runs))
+        epochs = self.store(name, lambda: count_epochs(plain, runs))
+        seconds: Array = np.multiply(epochs, self._time_epoch(trial))
+        return seconds
+
+    def time_budget(self, trial: Trial) -> float:
+        """Return the seconds of a trial's whole budget."""
+        return (trial.budget.epochs or 0) * self._time_epoch(trial)
+
+    def _time_epoch(self, trial: Trial) -> float:
         problem = problems.make_for(trial)
         timing = trial.algorithm, trial.compute, trial.slowdown, trial.problem.batch
-        name = f"pace-{problem.dimension}-{zlib.crc32(repr(timing).encode())}"
-        sample_seconds = self._stored(name, lambda: time_sample(trial))
-        seconds: Array = np.multiply(epochs, problem.samples * sample_seconds)
-        return seconds
+        size = trial.compute.parameters or problem.dimension
+        name = f"pace-{size}-{zlib.crc32(repr(timing).encode())}"
+        return problem.samples * float(self.store(name, lambda: time_sample(trial)))
 
     def measure(self, variant: str, trial: Trial) -> dict[str, Any]:
         """Return the row of the data file for a trial, on the `CHECKING_SEEDS`."""

@@ -132,7 +132,7 @@ def test_emulated_gpus_cannot_skip_in_hosted_jobs_even_of_forks(monkeypatch):
 
 def test_selection_names_only_existing_paths_and_algorithms():
     paths = *selection.QUICK, *selection.CORE_FILES
-    paths += selection.GUARDS
+    paths += selection.GUARDS + selection.SWEEP_COMMANDS + selection.EXTENSIONS
     assert not [path for path in paths if not (selection.TESTS / path).exists()]
     assert set(selection.CORE_ALGORITHMS) <= set(ALGORITHMS)
 
@@ -219,6 +219,21 @@ def test_the_quick_tier_has_the_selection_the_answer_and_the_figures():
     folders = [selection.TESTS / "unit" / name for name in names]
     for folder in folders:
         assert any(map(selection.is_quick_file, folder.rglob("test_*.py"))), folder
+
+
+def test_the_sample_has_every_command_line_test_of_the_sweep():
+    files = [f"tests/{name}" for name in selection.SWEEP_COMMANDS]
+    command = sys.executable, "-m", "pytest", "--collect-only", "-q", "--sample"
+    assert re.search(r"^\d+ tests collected", output(*command, *files), re.MULTILINE)
+
+
+def test_integration_tests_leave_the_wording_of_the_answer_to_the_unit_tests():
+    """They read summary.json, so that a reworded answer cannot fail only in a lane."""
+    wording = re.compile(
+        "is fastest|times as fast|not decided|seconds to target|Set-up"
+    )
+    files = (selection.TESTS / "integration").rglob("test_*.py")
+    assert not [file.name for file in files if wording.search(file.read_text())]
 
 
 def test_keywords_do_not_start_a_cluster():

@@ -99,6 +99,9 @@ def _advise_on_significance(headline: Column, columns: Sequence[Column]) -> str:
             return (
                 f"To test the leads on {NEW_SEEDS} new seeds, run again with --confirm"
             )
+    has_baseline = any(row.trial.is_all_reduce for row in headline.verdict.rows)
+    if has_baseline and "protocol" in headline.trial.factors:
+        return ""  # repeats of a whole sweep cost far more than they can decide
     lead, leaders = headline.verdict.lead, headline.verdict.leaders
     is_settled = (
         lead.significant if lead else any(x.trial.is_all_reduce for x in leaders)

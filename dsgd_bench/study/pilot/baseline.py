@@ -36,8 +36,8 @@ if many seeds were tried, and until the median and the slowest seed meet the tar
 EXPECTED_BUDGETS = 25
 """Typical work without stacks, in multiples of the study's budget."""
 
-BATCH_FACTORS, STACKED_BATCH_FACTORS = (1, 2, 4, 8), (0.5, 0.25)
-"""Multiples of the reference's global batch; the smaller ones need more steps."""
+BATCH_FACTORS, STACKED_BATCH_FACTORS = (1, 2, 4, 8), (0.5,)
+"""Multiples of the reference's global batch; a smaller one needs more steps."""
 
 
 @dataclass(frozen=True)
@@ -87,16 +87,16 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     else:
         return None
 
-    target, warning = None, ""
+    target, warning, expected = None, "", math.inf
     if not runs.reference.measure.has_target:
         if not has_budget:
             rules.reject_trivial(full)
         target = choose_target(curves, interval)
         warning = rules.doubt_task(full, runs.compute_guess_loss())
-        runs = runs.with_target(target)
+        runs, expected = runs.with_target(target), MEDIAN_INTERVALS * interval
 
     first = _search_batch(
-        runs, batches, (lr, momentum), budget, may_grow=not has_budget
+        runs, batches, (lr, momentum), budget, expected, may_grow=not has_budget
     )
     if first.epochs == math.inf:
         return None
@@ -109,7 +109,9 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
                 count, searches, runs.reference.optimizer
             )
             start = guess.lr, guess.momentum
-            searches.append(_search_batch(runs, count, start, guess.budget))
+            searches.append(
+                _search_batch(runs, count, start, guess.budget, guess.epochs)
+            )
     return Baseline(target, searches, warning)
 
 
@@ -177,6 +179,7 @@ def _search_batch(
     batches: int,
     start: tuple[float, float],
     budget: float,
+    expected: float,
     *,
     may_grow: bool = True,
 ) -> Search:
@@ -186,7 +189,7 @@ def _search_batch(
     seeds = runs.list_seeds(8, 1)
 
     def score(epochs: float, rates: list[float]) -> list[float]:
-        train = partial(runs.train_baseline, batches, epochs)
+        train = partial(runs.train_baseline, batches, epochs, expected=expected)
         settings = [(rate, momentum) for rate in rates]
         outcomes.update(
             zip(rates, compare(train, settings, seeds, hold=1.4), strict=True)

@@ -36,6 +36,12 @@ def find_momentum(batches: int, optimizer: OptimizerSpec) -> float:
     return find_shipped_baseline(batches).momentum if optimizer.kind == "sgd" else 0.0
 
 
+def match_baseline(row: Search, baselines: Sequence[Search]) -> float:
+    """Return the rate at which a row has all-reduce's lr / (1 - momentum)."""
+    baseline = find_nearest(baselines, count_batches(row))
+    return baseline.lr * (1 - row.momentum) / (1 - baseline.momentum)
+
+
 def guess_baseline(
     batches: int, searched: Sequence[Search], optimizer: OptimizerSpec
 ) -> Search:

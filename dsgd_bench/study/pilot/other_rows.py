@@ -1,8 +1,11 @@
 """The pilot's simulations of algorithms other than all-reduce.
 
-A derived rate is checked on one size, and halved if it diverges. An algorithm without
-shipped searches is searched like them. Each result has its own record, so that adding a
-row to a study changes no other row.
+A derived rate is checked on one size, and halved if it diverges. Where gradient noise
+limits the rate more than staleness does, the digits' ratio is too cautious, so the
+check also tries the next higher rate, up to all-reduce's lr / (1 - momentum).
+
+An algorithm without shipped searches is searched like them. Each result has its own
+record, so that adding a row to a study changes no other row.
 """
 
 import math
@@ -30,7 +33,11 @@ from dsgd_bench.study.stacked.runs import can_stack, check_mixing, train
 CHECKED_RANKS, CHECKED_ACCUMULATION = 8, 4
 """The size of a check, and its accumulation for the forms of large messages."""
 
-HALVINGS = 3
+CHECKED_SEEDS, HALVINGS = 8, 3
+
+MIN_RAISE, MIN_GAIN = 1.2, 0.05
+"""The least factor by which a check raises a rate, and the score it must save."""
+
 MAX_SEARCHED_RANKS = 64
 
 START_RATE_FACTOR, BUDGET_FACTORS = 0.7, (1.5, 4.0)
@@ -39,11 +46,12 @@ START_RATE_FACTOR, BUDGET_FACTORS = 0.7, (1.5, 4.0)
 
 @dataclass(frozen=True)
 class RowTask:
-    """A row with provisional settings, and the trial that simulates it."""
+    """A row with provisional settings, its trial, and the limit of a checked rate."""
 
     runs: PilotRuns
     row: Search
     trial: Trial
+    highest_lr: float = 0.0
 
     @property
     def is_search(self) -> bool:
@@ -55,7 +63,7 @@ class RowTask:
         if self.is_search:
             simulations, runs = (5, 60) if self._is_stacked else (18, 18)
         else:
-            simulations, runs = 1, 16 if self._is_stacked else 1
+            simulations, runs = 1, 2 * CHECKED_SEEDS if self._is_stacked else 1
         return self.runs.estimate_stacks(self.trial, simulations, runs)
 
     def run(self) -> Search:
@@ -76,19 +84,29 @@ class RowTask:
         return can_stack(self.trial, self.runs.problem)
 
     def _check(self) -> tuple[GridResult, float]:
-        """Take the highest of the halved rates with the fewest failures."""
-        seeds, lr, momentum = (
-            self.runs.list_seeds(16, 1),
-            self.row.lr,
-            self.row.momentum,
-        )
-        runs = [RunSettings(lr, momentum, seed) for seed in seeds]
-        curves = train(self.trial, runs, find_end=_find_end_of_check)
-        outcomes = [Outcome(lr, momentum, curves)]
-        if any(_count_failures(outcomes[0])):
+        """Take the rate with the fewest failures; a raised one must also be faster."""
+        lr, momentum = self.row.lr, self.row.momentum
+        may_raise = self.runs.is_stacked and self.highest_lr >= MIN_RAISE * lr
+        higher = min(grid_search.RATE_RATIO * lr, self.highest_lr)
+        rates = [lr, higher] if may_raise else [lr]
+        seeds = self.runs.list_seeds(CHECKED_SEEDS, 1)
+
+        def find_end(curves: Sequence[Curve]) -> float:
+            return _find_end_of_check(curves[: len(seeds)])
+
+        runs = [RunSettings(rate, momentum, seed) for rate in rates for seed in seeds]
+        simulate = partial(train, self.trial, expected=self.row.epochs)
+        curves = iter(simulate(runs, find_end=find_end))
+        outcomes = [
+            Outcome(rate, momentum, [next(curves) for _ in seeds]) for rate in rates
+        ]
+        best, raised = outcomes[0], outcomes[-1]
+        if any(_count_failures(best)):
             halved = [(lr / 2**count, momentum) for count in range(1, 1 + HALVINGS)]
-            outcomes += grid_search.compare(partial(train, self.trial), halved, seeds)
-        best = min(outcomes, key=_count_failures)
+            outcomes += grid_search.compare(simulate, halved, seeds)
+            best = min(outcomes, key=_count_failures)
+        elif math.inf not in raised.crossings and raised.score < best.score - MIN_GAIN:
+            best = raised
         budget = self.row.budget * (2 if best.median == math.inf else 1)
         return GridResult(best, outcomes, at_edge=False), budget
 
@@ -146,7 +164,8 @@ def list_tasks(
             settings |= CURRENT.settings.get(row.kind, {})
             algorithm = AlgorithmSpec(row.kind, settings, facts.rule)
         if row not in tasks and row.ranks * trial.problem.batch <= runs.problem.samples:
-            tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm))
+            highest_lr = derived_rows.match_baseline(row, baselines)
+            tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm), highest_lr)
     return list(tasks.values())
 
 
@@ -170,12 +189,18 @@ def find_checked_row(row: Search, derived: Sequence[Search]) -> Search | None:
 def apply_checks(
     derived: Sequence[Search], results: dict[Search, Search]
 ) -> list[Search]:
-    """Return the rows with the factors by which checks changed rates and budgets."""
-    rows = []
+    """Return the rows with the factors by which checks changed rates and budgets.
+
+    A raise holds only up to the checked size and accumulation.
+    """
+    rows, baselines = [], [row for row in derived if row.kind == BASELINE]
     for row in derived:
         lr, budget = row.lr, row.budget
         if (before := find_checked_row(row, derived)) and before in results:
-            lr *= results[before].lr / before.lr
+            limit = lr
+            if row.ranks <= before.ranks and row.accumulation <= before.accumulation:
+                limit = max(lr, derived_rows.match_baseline(row, baselines))
+            lr = min(limit, lr * results[before].lr / before.lr)
             budget *= results[before].budget / before.budget
         rows.append(structs.replace(row, lr=lr, budget=budget))
     return rows

@@ -10,11 +10,13 @@ from msgspec import structs
 from dsgd_bench.arrays import Array
 from dsgd_bench.problems import Problem
 from dsgd_bench.spec.trial import MeasureSpec, Trial
+from dsgd_bench.study.stacked.problem import StackedProblem
 from dsgd_bench.trial.scoring.evaluation import metric_sign
 from dsgd_bench.trial.scoring.live_evaluation import LiveEvaluation
 
-FIRST_FRACTION = 0.1
-"""Fraction of the budget after which the search for the crossing begins."""
+FIRST_FRACTION, EXPECTED_FRACTION = 0.1, 0.65
+"""The search for the crossing begins after this fraction of the budget, or of the
+expected epochs if they are known."""
 
 MIN_GROWTH, MAX_GROWTH = 1.07, 1.7
 """Limits on the ratio of the epochs of successive evaluations in that search."""
@@ -75,28 +77,31 @@ class CurveRecorder(LiveEvaluation):
 
     Parameters
     ----------
-    stack, inner : Problem
-        The simulated problem, and that of one run; they may be the same.
+    stack : Problem
+        The simulated problem, with one run or several.
     curves : sequence of Curve
         Receive the evaluations, one per run.
     intervals : int
         Number of equal intervals of the budget between the fixed points.
     find_end : callable
         Returns the epochs at which the simulation may end, given the curves so far.
+    expected : float
+        Estimated epochs to the target, which save evaluations; infinite if unknown.
     """
 
     def __init__(
         self,
         trial: Trial,
         stack: Problem,
-        inner: Problem,
         curves: Sequence[Curve],
         *,
         intervals: int,
         find_end: Callable[[], float],
+        expected: float,
     ) -> None:
         untargeted = structs.replace(trial, measure=MeasureSpec())
         super().__init__(untargeted, stack, 0.0, math.inf)
+        inner = stack.inner if isinstance(stack, StackedProblem) else stack
         self._inner, self._curves, self._find_end = inner, curves, find_end
         self._measure = trial.measure
         self._round_epochs = self._workers * trial.step_batch / inner.samples
@@ -104,6 +109,8 @@ class CurveRecorder(LiveEvaluation):
         self._fixed = {k * self._rounds // intervals for k in range(intervals + 1)}
         first = FIRST_FRACTION if trial.measure.has_target else math.inf
         self._next = np.full(len(curves), first * self._rounds * self._round_epochs)
+        if expected < math.inf:
+            self._next.fill(EXPECTED_FRACTION * expected)
         self._end, self._has_ended = math.inf, False
         self._gradients = -self._workers  # the first models precede any gradient
 
@@ -129,7 +136,13 @@ class CurveRecorder(LiveEvaluation):
             return
         models = self._latest.models[: self._workers]
         means = models.reshape(self._workers, len(self._curves), -1)[:, due].mean(0)
-        results = self._inner.evaluate(list(means), measure.sample)
+        if rounds:
+            results = self._inner.evaluate(list(means), measure.sample)
+        else:  # runs with the same seed start from the same model
+            distinct = {mean.tobytes(): mean for mean in means}
+            values = self._inner.evaluate(list(distinct.values()), measure.sample)
+            by_model = dict(zip(distinct, values, strict=True))
+            results = [by_model[mean.tobytes()] for mean in means]
         sign = metric_sign(self._inner)
         for run, result in zip(due.tolist(), results, strict=True):
             margin = math.inf

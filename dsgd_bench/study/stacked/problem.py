@@ -39,7 +39,7 @@ class StackedProblem(ProblemExtras):
     def __init__(
         self, trial: Trial, inner: Stackable, runs: Sequence[RunSettings]
     ) -> None:
-        self._inner = inner
+        self.inner = inner
         self._shape = len(runs), inner.dimension
         self.dimension = math.prod(self._shape)
         self.shapes = ((self.dimension,),)
@@ -85,7 +85,7 @@ class StackedProblem(ProblemExtras):
         """Write the steps of all runs into `out`."""
         indices = [batches.indices(self._step) for batches in self._batches[self._rank]]
         gradients = self._gradient.reshape(self._shape)
-        self._inner.gradients(
+        self.inner.gradients(
             x.reshape(self._shape), np.array(indices)[self._seed_of_run], gradients
         )
         if self._has_momentum:
@@ -101,4 +101,4 @@ class StackedProblem(ProblemExtras):
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Evaluate the first run's model in each vector."""
-        return list(self._inner.evaluate([x[: self._shape[1]] for x in models], sample))
+        return list(self.inner.evaluate([x[: self._shape[1]] for x in models], sample))

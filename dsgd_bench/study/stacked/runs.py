@@ -38,12 +38,13 @@ def train(
     intervals: int = 1,
     may_mix: bool = True,
     find_end: Callable[[Sequence[Curve]], float] = lambda _: math.inf,
+    expected: float = math.inf,
 ) -> list[Curve]:
     """Simulate a trial with the settings of each run, and return their curves.
 
     The trial needs a network, and a budget that is not in seconds. See `CurveRecorder`
-    for `intervals` and `find_end`. Without `may_mix`, the runs of a stack differ only
-    in their seeds; an unknown algorithm must first pass `check_mixing`.
+    for `intervals`, `find_end` and `expected`. Without `may_mix`, the runs of a stack
+    differ only in their seeds; an unknown algorithm must first pass `check_mixing`.
     """
     inner = problems.make_for(trial)
     curves = [Curve() for _ in runs]
@@ -52,10 +53,10 @@ def train(
         recorder = CurveRecorder(
             simulated,
             stack,
-            inner if isinstance(stack, StackedProblem) else stack,
             [curves[index] for index in group],
             intervals=intervals,
             find_end=lambda: find_end(curves),
+            expected=expected,
         )
         with np.errstate(all="ignore"):  # divergence is a valid result
             simulate_in_memory(simulated, stack, recorder)

@@ -1,12 +1,11 @@
 """``--confirm`` in the first command and afterwards, for every way to run a study."""
 
-import json
-
 import pytest
 
 from dsgd_bench.io.trial_folder import READY
 from tests.integration.cli.command_line import wait_until
 from tests.support.paths import ROOT
+from tests.support.runs.summaries import read_verdicts
 
 pytestmark = pytest.mark.slow
 
@@ -32,15 +31,12 @@ def read_confirmed(dsgd_bench, first_trials=3):
     """Return the verdict at the largest size, after checking that a pair was added."""
     folder = dsgd_bench.folder / "results" / "tiny"
     assert len(list(folder.glob(f"*/{READY}"))) == first_trials + 12
-    verdict = json.loads((folder / "summary.json").read_text())["studies"][0][
-        "winners"
-    ][-1]
+    verdict = read_verdicts(folder)[-1]
     assert (verdict["winner"], verdict["rival"]) == ("adpsgd", "allreduce")
     assert verdict["speedup_interval"]
     return verdict
 
 
-@pytest.mark.ci
 def test_a_simulation_confirms_the_largest_size_once(dsgd_bench, study):
     command = "simulate", study, "--ranks", "2,3", "-j", "1"
     assert "--confirm" in dsgd_bench(*command).stdout

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.studies.small_study import small_study
 
-pytestmark = [pytest.mark.slow, pytest.mark.ci]
+pytestmark = pytest.mark.slow
 
 
 def set_lost_time(trace, fraction):

@@ -9,7 +9,6 @@ pytestmark = pytest.mark.slow
 OPTIONS = as_options([*QUICK, "compute.device=cpu"])
 
 
-@pytest.mark.ci
 def test_a_job_runs_the_benchmark_on_all_its_ranks(dsgd_bench):
     process = dsgd_bench.in_job(2, "run", "standard", *OPTIONS, PYTHONPATH="")
     assert process.returncode == 0, process.stderr

@@ -7,6 +7,7 @@ import numpy as np
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.test_submit import LAUNCHER, machine
 from tests.integration.slurm.virtual_cluster import JOB_SECONDS, wait_until
+from tests.support.runs.summaries import read_verdicts
 from tests.support.studies.standard_runs import as_options
 
 CHANGES = (
@@ -32,5 +33,6 @@ def test_all_jobs_share_one_target_after_a_requeue(slurm):
     wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
     traces = map(open_trace, slurm.folder.glob("results/sweep/*/trace.h5"))
     assert [trace.trial.measure.target_loss for trace in traces] == [target] * 4
-    report = " ".join(slurm.dsgd_bench("report", "results/sweep").stdout.split())
-    assert re.search(r"nodes 1 2 all-reduce( [\d.]+\S?){2} SGP( [\d.]+\S?){2}", report)
+    slurm.dsgd_bench("report", "results/sweep")
+    verdicts = read_verdicts(slurm.folder / "results/sweep")
+    assert [bool(verdict["winner"]) for verdict in verdicts] == [True, True]

@@ -15,41 +15,23 @@ from tests.integration.slurm.virtual_cluster import (
     wait_until,
 )
 from tests.support import emulated_cuda
+from tests.support.runs.summaries import read_verdicts
+from tests.support.studies.short_sweep import write_short_sweep
 from tests.support.studies.standard_runs import as_options
 
 TRAP = Path(__file__).with_name("gpu_trap")
 
 
-def submit(slurm, *options, **variables):
+def submit(slurm, *options, study="sweep", gpus=0, **variables):
     path = machine(slurm, LAUNCHER, time="30", restarts=3)
-    path.write_text(f"watchdog = {JOB_SECONDS}\n{path.read_text()}")  # for the trap
-    done = slurm.dsgd_bench("submit", "sweep", "--machine", path, *options, **variables)
+    text = f"{path.read_text()}gpus_per_node = {gpus}\n"
+    path.write_text(f"watchdog = {JOB_SECONDS}\n{text}")  # for the trap
+    done = slurm.dsgd_bench("submit", study, "--machine", path, *options, **variables)
     assert done.returncode == 0, done.stdout + done.stderr
     return re.findall(r"^job (\d+)", done.stdout, re.MULTILINE)
 
 
-def test_the_jobs_of_all_node_counts_end_in_one_table(slurm):
-    changes = "algorithm.kind=allreduce,sgp", "slowdown.kind=none"
-    assert len(submit(slurm, "--nodes=1,2", *as_options(changes))) == 2
-    wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
-    report = " ".join(slurm.dsgd_bench("report", "results/sweep").stdout.split())
-    assert re.search(r"nodes 1 2 all-reduce( [\d.]+\*?){2} SGP( [\d.]+\*?){2}", report)
-    assert ", tuned" in report
-
-
-@pytest.mark.skipif(not find_spec("torch"), reason="emulated GPUs need PyTorch")
-def test_the_large_size_resumes_on_emulated_gpus_after_a_requeue(slurm):
-    if reason := emulated_cuda.why_unavailable():
-        pytest.skip(reason)
-    changes = (
-        *("problem.data=generated", "problem.samples=10", "problem.batch=2"),
-        *("study.budget.epochs=3", "algorithm.kind=adpsgd", "slowdown.kind=none"),
-        *("measure.evaluate_every=1", "measure.stop_at_target=false"),
-        "problem.recorded=false",  # CUDA graphs are not emulated
-    )
-    trap = slurm.write("trap", "")
-    options = "--size=large", "--nodes=1", *as_options(changes)
-    (job,) = submit(slurm, *options, PYTHONPATH=f"{TRAP}:{ROOT}")
+def requeue_when_trapped(slurm, job, trap):
     trapped = slurm.folder / "trapped"
     wait_until(lambda: trapped.exists() or not slurm.jobs(), JOB_SECONDS, slurm.printed)
     assert trapped.exists(), slurm.printed()
@@ -58,8 +40,52 @@ def test_the_large_size_resumes_on_emulated_gpus_after_a_requeue(slurm):
     trap.unlink()
     slurm.start_now(job)
     assert slurm.wait(job)["ExitCode"] in COMPLETED_EXIT_CODES, slurm.printed()
+
+
+@pytest.fixture
+def emulated_gpus():
+    """Return the variables that give the ranks emulated GPUs."""
+    if not find_spec("torch"):
+        pytest.skip("emulated GPUs need PyTorch")
+    if reason := emulated_cuda.why_unavailable():
+        pytest.skip(reason)
+    return {"PYTHONPATH": f"{TRAP}:{ROOT}"}
+
+
+def test_the_jobs_of_all_node_counts_end_in_one_table(slurm):
+    changes = "algorithm.kind=allreduce,sgp", "slowdown.kind=none"
+    assert len(submit(slurm, "--nodes=1,2", *as_options(changes))) == 2
+    wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
+    slurm.dsgd_bench("report", "results/sweep")
+    verdicts = read_verdicts(slurm.folder / "results/sweep")
+    assert [verdict["winner"] and verdict["tuned"] for verdict in verdicts] == [
+        True
+    ] * 2
+
+
+def test_the_large_size_resumes_on_emulated_gpus_after_a_requeue(slurm, emulated_gpus):
+    changes = (
+        *("problem.data=generated", "problem.samples=10", "problem.batch=2"),
+        *("study.budget.epochs=3", "algorithm.kind=adpsgd", "slowdown.kind=none"),
+        *("measure.evaluate_every=1", "measure.stop_at_target=false"),
+        "problem.recorded=false",  # CUDA graphs are not emulated
+    )
+    trap = slurm.write("trap", "")
+    options = "--size=large", "--nodes=1", *as_options(changes)
+    (job,) = submit(slurm, *options, **emulated_gpus)
+    requeue_when_trapped(slurm, job, trap)
     (path,) = slurm.folder.glob("results/sweep-large/*/trace.h5")
     trace = open_trace(path)
     assert len(trace.interruptions) == 1
     assert trace.trial.compute.device == "cuda"
     assert trace["moment_samples"][-1] >= 3 * trace.epoch_samples
+
+
+def test_requested_gpus_train_the_probed_forms_after_a_requeue(slurm, emulated_gpus):
+    trap, study = slurm.write("probe-trap", ""), write_short_sweep(slurm.folder)
+    options = "--nodes=1", "--set=algorithm.kind=sgp,independent"
+    (job,) = submit(slurm, *options, study=study, gpus=2, **emulated_gpus)
+    requeue_when_trapped(slurm, job, trap)
+    (path,) = slurm.folder.glob("results/short/*/trace.h5")
+    trial = open_trace(path).trial
+    assert (trial.compute.device, trial.choice.is_made) == ("cuda", True)

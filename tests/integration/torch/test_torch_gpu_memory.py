@@ -42,7 +42,7 @@ def test_peak_memory(gpu_job, ranks, check):
 @pytest.mark.parametrize(
     ("ranks", "check"),
     [
-        *check_cases(2, ["one_node", "accumulated"], ci=["one_node"]),
+        *check_cases(2, ["one_node", "accumulated"]),
         *check_cases(3, ["staged"]),
         *check_cases(4, ["grouped"]),
     ],

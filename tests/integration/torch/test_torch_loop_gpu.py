@@ -31,10 +31,7 @@ MUTATIONS = (
     "without_the_clipping_before_the_update",
     "without_the_average_before_its_repetition",
 )
-IN_CI = (
-    "asynchronous_algorithms_run",
-    "without_the_bucket_before_nccl",
-)
+IN_CI = ("without_the_bucket_before_nccl",)
 
 SHARDED = (
     "synchronous_algorithms_equal_whole_models_on_the_cpu",

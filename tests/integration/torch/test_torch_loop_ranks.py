@@ -118,7 +118,6 @@ IN_CI = (
     "server_follows_the_scheduler",
     "colocated_adamw_equals_one_process",
     "plug_in_runs",
-    "printed_calls_train",
     "mixed_precision_and_several_optimizers",
     "pairs_act_as_one_worker",
     "rejects_misuse",

@@ -121,7 +121,6 @@ def test_a_kill_leaves_the_rates_of_each_epoch(tmp_path, algorithm, phase, epoch
     assert trained <= EPOCHS * SAMPLES or is_named
 
 
-@pytest.mark.ci
 def test_a_scheduler_that_opens_the_epoch_is_not_stepped_twice(tmp_path):
     attempts = ([0], (0, 0, 1, "train", "SIGTERM")), ([0], None)
     run_job(tmp_path, *attempts, steps_first=True)

@@ -178,7 +178,7 @@ def from_git_url(place, request):
     _, with_pip, _, (doctor, _) = shell_blocks(INSTALLATION)
     place.shell(f"REPOSITORY=file://localhost{ROOT}", *with_pip, doctor)
     command = "dsgd-bench simulate smoke"
-    assert "seconds to target" in place.shell(with_pip[1], command, "rm -r results")
+    assert "DSGD_BENCH_RESULT OK" in place.shell(with_pip[1], command, "rm -r results")
     return place.folder / "dsgd"
 
 

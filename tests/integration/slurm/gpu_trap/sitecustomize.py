@@ -1,6 +1,7 @@
-"""Emulated GPUs for the ranks of a job, which halt after their first checkpoint.
+"""Emulated GPUs for the ranks of a job, which halt at two points.
 
-They halt for as long as the file ``trap`` exists, and create ``trapped``.
+The file ``trap`` holds them after their first checkpoint, and ``probe-trap`` after the
+first probe of a form. They then create ``trapped``.
 """
 
 import os
@@ -13,13 +14,16 @@ if "PMI_RANK" in os.environ or "PMIX_RANK" in os.environ:
     emulated_cuda.install()
 
     from dsgd_bench.problems.resnet20 import ResNet20
+    from dsgd_bench.trial.run import TrialRun
 
-    compute_gradient = ResNet20.gradient
+    def with_trap(function, trap, evidence):
+        def trapped(*arguments, **options):
+            while Path(trap).exists() and any(Path().glob(f"results/*/{evidence}")):
+                Path("trapped").touch()
+                time.sleep(0.1)
+            return function(*arguments, **options)
 
-    def trapped_gradient(*arguments, **options):
-        while Path("trap").exists() and any(Path().glob("results/*/*/checkpoint")):
-            Path("trapped").touch()
-            time.sleep(0.1)
-        return compute_gradient(*arguments, **options)
+        return trapped
 
-    ResNet20.gradient = trapped_gradient
+    ResNet20.gradient = with_trap(ResNet20.gradient, "trap", "*/checkpoint")
+    TrialRun.__call__ = with_trap(TrialRun.__call__, "probe-trap", "_probes/*/READY")

@@ -167,6 +167,13 @@ def test_the_speedup_uses_only_the_seeds_of_both():
     assert "4.00 times as fast as the best all-reduce; with one" in answer(*runs).lead
 
 
+@pytest.mark.parametrize(("seconds", "option"), [(0.5, "--confirm"), (2.0, "")])
+def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
+    rows = make_runs("sgp", seconds), make_runs("allreduce", 1.0)
+    advice = note(answer(*(on_nodes(4, runs, protocol=2) for runs in rows)), "Next")
+    assert advice.partition("run again with ")[2] == option
+
+
 def test_too_few_runs_give_the_range_of_their_speedups():
     lead = answer(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", 2.0, 3.0)).lead
     assert "faster in all 2 runs, by 2.00 to 3.00 times" in lead

@@ -93,6 +93,25 @@ def test_only_a_rate_that_diverges_on_a_seed_is_halved(limits):
     assert "dasgd was unstable, and gets 1/4 of its derived learning rate." in lines
 
 
+@pytest.mark.usefixtures("limits")
+@pytest.mark.parametrize("misses", [False, True])
+def test_a_faster_rate_is_taken_up_to_the_checked_size_unless_a_seed_misses(
+    misses, monkeypatch
+):
+    def simulate(_, runs, **__):
+        curves = [Curve([0.0], [1.0], [0.5]) for _ in runs]
+        for run, curve in zip(runs, curves, strict=True):
+            curve.add(0.1 / run.lr, 0.5, 0.001 * (misses and run is runs[-1]))
+        return curves
+
+    monkeypatch.setattr(other_rows, "train", simulate)
+    changes = *SMALL, "study.ranks=8,16", "algorithm.kind=dasgd"
+    digits = {t.ranks: t.optimizer.lr for t in read_study("sweep", changes).trials}
+    for trial in calibrated(OWN, *changes).trials:
+        factor = 0.7 if trial.ranks == 8 and not misses else 0.5
+        assert trial.optimizer.lr == pytest.approx(factor * digits[trial.ranks], 0.01)
+
+
 def test_a_wider_study_keeps_the_earlier_trials(limits):
     limits["sgp"] = 0.02
     narrow = calibrated(OWN, *SMALL, "algorithm.kind=sgp")

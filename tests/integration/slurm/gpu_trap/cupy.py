@@ -1,0 +1,1 @@
+"""Lets the submitting command find CuPy, which the ranks emulate."""
