@@ -21,7 +21,7 @@ class Closeness(Enum):
 
     EQUAL = f"measured to be below {100 * TOLERANCE:g} %"
     SHARED_CORES = "within the cost of sharing cores"
-    SEARCH = f"within the {100 * TOLERANCE:g} % precision of a search"
+    SEARCH = f"within the {100 * TOLERANCE:g} % that tuning could change"
     RESOLUTION = "within the resolution of the times"
     SEEDS = "within the spread between seeds"
 

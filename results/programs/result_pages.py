@@ -26,10 +26,12 @@ from typing import Any
 
 import accuracy
 import calibration
+import cluster_sweep
 import end_to_end
 import failures
 import large_messages
 import link_rates
+import own_problems
 import papers
 import planted_faults
 import reduced_sweep
@@ -52,9 +54,11 @@ TABLES = [
     table
     for each in (
         calibration,
+        cluster_sweep,
         end_to_end,
         failures,
         large_messages,
+        own_problems,
         papers,
         planted_faults,
         reduced_sweep,

@@ -3,7 +3,7 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
-A last one repeats the largest size on MPI often enough for the test of significance.
+On MPI, disturbed trials are then repeated, and the leads confirmed.
 A second call with the same FOLDER resumes.
 """
 
@@ -27,9 +27,6 @@ TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 
 SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
-
-TESTED_RANKS, TESTED_SEEDS = 8, 9
-"""The size of the answer's headline, and its number of seeds on MPI."""
 
 CONTROL = name_kind("independent")
 
@@ -58,7 +55,8 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     """Return the time to target of each trial, and the duration of each command."""
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
     if command == "run":
-        train(command, results, TESTED_SEEDS, "--ranks", str(TESTED_RANKS))
+        for option in ("--rerun-disturbed", "--confirm"):
+            train(command, results, SEEDS[command], option)
     report = read_report(results / "sweep")
     answer = "\n".join(report.format_body(80, is_full=False))
     answer = answer.replace(f" --results {results}", "")  # in a printed command

@@ -8,8 +8,15 @@ from functools import partial
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config.cells import conditions, forms, protocols, search_fit, searches
-from dsgd_bench.config.cells.protocols import Protocol
+from dsgd_bench.config.cells import (
+    conditions,
+    forms,
+    protocols,
+    resolve,
+    search_fit,
+    searches,
+)
+from dsgd_bench.config.cells.protocols import Protocol, Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec.own_batch import ACCUMULATION
@@ -29,6 +36,7 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
         return list(trials)
     has_condition = conditions.read_options(tables) is not None
     rows, slower = defaultdict(list), set[int]()
+    piloted = resolve.read_rows(tables)
     for trial in trials:
         if trial.compute.parameters or options.large_model:
             is_condition = has_condition and trial.compute.parameters
@@ -42,7 +50,7 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     for row in rows.values() if forms.choose_accumulations(tables) else ():
         kept = [] if options.probe else [_find_released(row)]
         if options.probe or row[0].protocol or not row[0].compute.parameters:
-            kept.append(_find_best(row, protocols.CURRENT))
+            kept.append(_find_best(row, protocols.CURRENT, piloted))
         slower |= set(map(id, row)) - set(map(id, kept))
     return [trial for trial in trials if id(trial) not in slower]
 
@@ -60,11 +68,17 @@ def identify_row(trial: Trial) -> str:
     return trial_id(structs.replace(trial, compute=compute, budget=BudgetSpec()))
 
 
-def predict_samples(trial: Trial, protocol: Protocol | None) -> float:
-    """Return a multiple of the samples to the target, by the searches if possible."""
-    search = searches.find_search(trial, protocol) if protocol else None
+def predict_samples(
+    trial: Trial, protocol: Protocol | None, piloted: Sequence[Search]
+) -> float:
+    """Return a multiple of the samples to the target, by the pilot or the searches."""
+    search = searches.find_pilot_row(trial, piloted) if piloted else None
+    if protocol and not search:
+        search = searches.find_search(trial, protocol)
     if search is None:
         return float(trial.compute.accumulation**SAMPLES_EXPONENT)
+    if search.epochs >= search.budget and protocol is protocols.CURRENT:
+        return math.inf  # a pilot's record has no infinity for a miss
     growth = searches.compare_batches(trial, search)
     if ALGORITHMS[trial.algorithm.kind].loses_messages:
         ratio = search_fit.find_transfer_ratio(trial) or search.transfer_ratio
@@ -85,11 +99,15 @@ def _find_released(row: Sequence[Trial]) -> Trial:
     return _find_best(row, protocols.FORMER if is_searched and has_target else None)
 
 
-def _find_best(row: Sequence[Trial], protocol: Protocol | None) -> Trial:
-    return min(row, key=partial(_predict_cost, protocol=protocol))
+def _find_best(
+    row: Sequence[Trial], protocol: Protocol | None, piloted: Sequence[Search] = ()
+) -> Trial:
+    return min(row, key=partial(_predict_cost, protocol=protocol, piloted=piloted))
 
 
-def _predict_cost(trial: Trial, protocol: Protocol | None) -> tuple[float, int]:
+def _predict_cost(
+    trial: Trial, protocol: Protocol | None, piloted: Sequence[Search]
+) -> tuple[float, int]:
     """Return a multiple of the time to target; of two misses, the less stale wins."""
     facts, count = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
     if protocol is not protocols.CURRENT:
@@ -107,7 +125,7 @@ def _predict_cost(trial: Trial, protocol: Protocol | None) -> tuple[float, int]:
         step = max(count, transfer)
     else:
         step = count + transfer
-    return predict_samples(trial, protocol) * step / count, -count
+    return predict_samples(trial, protocol, piloted) * step / count, -count
 
 
 def predict_balanced_step(trial: Trial) -> float:

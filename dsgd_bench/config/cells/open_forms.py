@@ -121,10 +121,11 @@ def _list_options(row: Sequence[Trial], tables: Table) -> tuple[FormOption, ...]
         searches = protocols.CURRENT.read_searches()
         ratios = sorted({search.transfer_ratio for search in searches} - {0.0})
     options, protocol = [], protocols.CURRENT if row[0].protocol else None
+    piloted = resolve.read_rows(tables)
     for ratio in ratios:
         placed = [_with_ratio(trial, ratio) for trial in row] if ratio else row
         for trial in resolve.follow_networks(placed, tables):
-            samples = form_choice.predict_samples(trial, protocol)
+            samples = form_choice.predict_samples(trial, protocol, piloted)
             option = FormOption(
                 trial.compute.accumulation,
                 trial.optimizer,

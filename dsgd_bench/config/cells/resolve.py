@@ -144,12 +144,8 @@ def follow_networks(trials: Sequence[Trial], tables: Table) -> list[Trial]:
 
 def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Return the trials with the settings of the pilot's rows for their networks."""
-    if not _list_rows(tables):
+    if not (rows := read_rows(tables)):
         return list(trials)
-    try:
-        rows = msgspec.convert(_list_rows(tables), list[protocols.Search])
-    except msgspec.ValidationError as error:
-        raise ConfigError(f"{PILOT}.{ROWS} is invalid ({error}): remove it") from None
     kind = _list_tables(tables, LR)[0].get("kind", "sgd")
     is_searched = _has_workload(tables, protocols.CURRENT)
     return [
@@ -158,6 +154,14 @@ def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
         else trial
         for trial in trials
     ]
+
+
+def read_rows(tables: Table) -> list[protocols.Search]:
+    """Return the pilot's rows, or raise a `ConfigError` if they are invalid."""
+    try:
+        return msgspec.convert(_list_rows(tables) or [], list[protocols.Search])
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{PILOT}.{ROWS} is invalid ({error}): remove it") from None
 
 
 def _list_rows(tables: Table) -> object:

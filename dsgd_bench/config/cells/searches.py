@@ -73,9 +73,7 @@ def apply(trial: Trial) -> Trial:
 
 def apply_pilot(trial: Trial, rows: Sequence[Search], *, is_searched: bool) -> Trial:
     """Return a trial with the nearest of a pilot's rows; see `takes_pilot_row`."""
-    fitting = "", identify_settings(trial)
-    rows = [row for row in rows if row.protocol in fitting]
-    search = find_search(trial, protocols.CURRENT, rows)
+    search = find_pilot_row(trial, rows)
     if search is None:
         return trial
     growth = compare_batches(trial, search)
@@ -98,6 +96,13 @@ def apply_pilot(trial: Trial, rows: Sequence[Search], *, is_searched: bool) -> T
     return structs.replace(
         trial, optimizer=optimizer, budget=budget, origins=origins, tuning=record
     )
+
+
+def find_pilot_row(trial: Trial, rows: Sequence[Search]) -> Search | None:
+    """Return the nearest of a pilot's rows for a trial's algorithm and settings."""
+    fitting = "", identify_settings(trial)
+    rows = [row for row in rows if row.protocol in fitting]
+    return find_search(trial, protocols.CURRENT, rows)
 
 
 def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
@@ -148,11 +153,16 @@ def find_search(
     may_be_late = is_former and known_ratio is None and ratio == protocols.SMALL_RATIO
     late_ratios = protocols.FORMER_LATE_RATIOS if may_be_late else {}
 
-    def distance(search: Search) -> tuple[float, bool, float]:
+    def distance(search: Search) -> tuple[bool, float, bool, float]:
         size_distance = abs(math.log(compare_batches(trial, search)))
         assumed = late_ratios.get(search.ranks, ratio)
         delays = search_fit.compare_delays(trial, assumed, search.transfer_ratio)
-        return size_distance, search.accumulation != accumulation, delays
+        # A broadcast diverges on slow links at its rate for small messages.
+        is_small = search.transfer_ratio == protocols.SMALL_RATIO and not is_former
+        is_unfit = (
+            is_small and facts.loses_messages and delays > search_fit.MAX_DELAY_FACTOR
+        )
+        return is_unfit, size_distance, search.accumulation != accumulation, delays
 
     return min(exact if exact or is_former else rows, key=distance, default=None)
 

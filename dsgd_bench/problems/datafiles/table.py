@@ -209,8 +209,12 @@ def select_columns(
     ):
         for name in filter(None, wanted):
             if name not in names:
+                from difflib import get_close_matches  # ranks never need it
+
+                similar = get_close_matches(name, names, n=1)
+                hint = f" (did you mean {quote(similar[0])}?)" if similar else ""
                 raise ConfigError(
-                    f"has no column {quote(name)}: set problem.{key} to one of "
+                    f"has no column {quote(name)}{hint}: set problem.{key} to one of "
                     f"{list_names(names)}"
                 )
     if settings.label and settings.label in settings.drop:

@@ -56,6 +56,14 @@ def write_lead(headline: Column, columns: Sequence[Column]) -> str:
     elif 0 < len(unbeaten) < MAX_NAMES:
         conditions = join_names([column.phrase for column in unbeaten], "or")
         sentences.append(f"With {conditions}, {result}.")
+    lost = [
+        f"{row.name}{f' with {column.short_phrase}' if column.condition else ''}"
+        for column in columns
+        if (row := column.verdict.unconfirmed)
+    ]
+    if lost:
+        leads = join_names(lost, "or")
+        sentences.append(f"The new seeds did not confirm the lead of {leads}.")
     if slowdown := _describe_negative_scaling(columns):
         sentences.append(slowdown)
     if headline.verdict.configs[0].group.first.fabric == "virtual":
@@ -88,7 +96,7 @@ def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
         reason = no_winner_reason(verdict.configs, for_readers=True)
         result = reason[0].lower() + reason[1:].removesuffix(".")
     else:
-        result = _describe_result(verdict.winner, verdict)
+        result = _describe_result(verdict.winner, verdict, is_first=is_first)
     if verdict.doubts:
         return f"{result}; do not rely on this, because {join_names(verdict.doubts)}"
     if verdict.winner and verdict.competitive_control:
@@ -96,7 +104,9 @@ def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
     if verdict.lead is None:
         return result
     if len(verdict.lead.speedups) == 1:
-        evidence = "; with one run each, this is not decided" if is_first else ""
+        evidence = "; with one run each, this is not decided"
+        if not is_first:
+            evidence = " in one run"
     else:
         evidence = _describe_evidence(verdict.lead, verdict)
     if verdict.tied:
@@ -122,7 +132,7 @@ def _is_led_by_all_reduce(verdict: Verdict) -> bool:
     return has_rival and leads and not verdict.doubts
 
 
-def _describe_result(winner: ConfigSummary, verdict: Verdict) -> str:
+def _describe_result(winner: ConfigSummary, verdict: Verdict, *, is_first: bool) -> str:
     per_epoch = "" if verdict.measure == TO_TARGET else " per epoch"
     time, lead = format_duration(median_seconds(winner)), verdict.lead
     if not lead and len(verdict.leaders) == 1:
@@ -140,10 +150,12 @@ def _describe_result(winner: ConfigSummary, verdict: Verdict) -> str:
     if lead is None:
         names = join_algorithms(verdict.leaders)
         return f"{names} tie as the fastest{per_epoch}, {winner.name} at {time}"
-    return _describe_margin(winner, lead, verdict)
+    return _describe_margin(winner, lead, verdict, is_first=is_first)
 
 
-def _describe_margin(winner: ConfigSummary, lead: Lead, verdict: Verdict) -> str:
+def _describe_margin(
+    winner: ConfigSummary, lead: Lead, verdict: Verdict, *, is_first: bool
+) -> str:
     per_epoch = "" if verdict.measure == TO_TARGET else " per epoch"
     result = f"{winner.name} is fastest{per_epoch}"
     timed = f"{result}, at {format_duration(median_seconds(winner))}"
@@ -158,7 +170,8 @@ def _describe_margin(winner: ConfigSummary, lead: Lead, verdict: Verdict) -> str
     if lead.speedup < 1.01:
         return f"{result}, but less than 1 % ahead of {rival}"
     speedup = f"{format_number(lead.speedup)} times as fast"
-    if len(verdict.leaders) > 1 or verdict.has_confirmation:  # another may be as fast
+    may_have_equal = len(verdict.leaders) > 1 or verdict.has_confirmation
+    if may_have_equal or not is_first:
         return f"{winner.name} is {speedup}{per_epoch} as {rival}"
     return f"{result}, {speedup} as {rival}"
 

@@ -128,6 +128,12 @@ class Verdict:
         return not list_missing_forms(self.configs)
 
     @property
+    def unconfirmed(self) -> ConfigSummary | None:
+        """The leader of the first seeds, if the new ones left it no clear lead."""
+        pair = find_confirmation(self.configs) if self.winner else None
+        return pair.leader if pair and not self.beats_all_reduce else None
+
+    @property
     def factors(self) -> tuple[float, float] | None:
         """The winner's relative throughput and samples in `lead` or `close_lead`."""
         lead = self.lead or self.close_lead

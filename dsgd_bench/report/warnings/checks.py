@@ -674,7 +674,7 @@ def check_rma_progress(context: WarningContext) -> Iterator[str]:
     runs = [
         run
         for run in context.rows
-        if run.trial.facts and not run.trial.facts.end_together
+        if (facts := run.trial.facts) and not (facts.end_together or facts.control)
     ]
     affected = [run for run in runs if _non_passive_verdicts(run.progress)]
     if not affected:

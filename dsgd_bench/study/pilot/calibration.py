@@ -337,6 +337,10 @@ def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
             "    # the other learning rates follow from it; the report lists them",
         ]
     optimizer = reference.optimizer
+    if chosen.lr is None and optimizer.kind == "sgd":
+        lines.append(
+            f"    # your lr runs with optimizer.momentum = {optimizer.momentum}"
+        )
     if optimizer.scaling == "auto" and optimizer.kind in ADAM_KINDS:
         lines.append(
             "Algorithms with an Adam on each of n workers get sqrt(n) times lr."

@@ -44,8 +44,8 @@ def test_the_commands_and_the_script_run_in_their_order(page, command):
             follow(name, *words)
         if (name, words[0]) == ("new", "study"):
             edit_study(page)
-    folder = "cluster" if page == README else "results"
-    assert Path(folder, "mine/report.html").exists()
+    folder = "cluster/sweep" if page == README else "results/mine"
+    assert Path(folder, "report.html").exists()
 
     (script,) = code_blocks(page, "python")
     printed = []

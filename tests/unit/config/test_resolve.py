@@ -120,3 +120,14 @@ def test_the_plan_and_the_report_show_the_applied_rate(capsys, tmp_path):
 def test_an_incomplete_key_gets_its_whole_name(change, advice):
     with pytest.raises(ConfigError, match=advice):
         read_cell(change)
+
+
+@pytest.mark.parametrize("ranks", [8, 16, 32, 64])
+def test_a_broadcast_on_slow_links_never_gets_its_rate_for_small_messages(ranks):
+    changes = "algorithm.kind=dasgd", f"study.ranks={ranks}"
+    small, large = (
+        read_cell(*changes),
+        read_cell(*changes, "network.wire_bytes=5000000"),
+    )
+    assert small.tuning.transfer_ratio < 0.01
+    assert large.tuning.transfer_ratio > 0.4

@@ -301,6 +301,8 @@ def test_an_empty_file_is_rejected(tmp_path: Path, name):
 def test_settings_must_apply(load):
     with pytest.raises(ConfigError, match=r'no column "c": .*label .* "b", "kind"'):
         load(CSV, label="c")
+    with pytest.raises(ConfigError, match='did you mean "kind"'):
+        load(CSV, label="knid")
     with pytest.raises(ConfigError, match="no named columns"):
         load(FORMS["npz"], drop=("a",))
     with pytest.raises(ConfigError, match="apply only to a file"):

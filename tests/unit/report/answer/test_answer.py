@@ -174,6 +174,15 @@ def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
     assert advice.partition("run again with ")[2] == option
 
 
+@pytest.mark.parametrize(
+    ("seconds", "holds"), [(1.0, True), (1.95, False), (3.0, False)]
+)
+def test_a_lead_that_the_new_seeds_take_away_is_named(seconds, holds):
+    pair = make_runs("sgp", 1.0, *[seconds] * 6), make_runs("allreduce", *[2.0] * 7)
+    lead = answer(*pair, make_runs("dasgd", 5.0)).lead
+    assert ("The new seeds did not confirm the lead of SGP." in lead) != holds
+
+
 def test_too_few_runs_give_the_range_of_their_speedups():
     lead = answer(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", 2.0, 3.0)).lead
     assert "faster in all 2 runs, by 2.00 to 3.00 times" in lead

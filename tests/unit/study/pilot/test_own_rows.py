@@ -112,6 +112,33 @@ def test_a_faster_rate_is_taken_up_to_the_checked_size_unless_a_seed_misses(
         assert trial.optimizer.lr == pytest.approx(factor * digits[trial.ranks], 0.01)
 
 
+@pytest.mark.usefixtures("limits")
+def test_forms_follow_the_samples_of_the_pilot_and_not_of_the_digits(monkeypatch):
+    def search(*_, **__):  # a larger batch saves no step
+        rows = {n: derived_rows.find_shipped_baseline(n) for n in (8, 16, 32, 64)}
+        rows = [
+            structs.replace(rows[n], epochs=n / 8, budget=n, protocol="") for n in rows
+        ]
+        return baseline.Baseline(0.5, rows)
+
+    def list_forms(kind, probe):
+        changes = (
+            "study.ranks=8",
+            "large_messages.throttled=true",
+            f"forms.probe={probe}",
+        )
+        return [x for x in calibrated(OWN, *changes).trials if x.algorithm.kind == kind]
+
+    monkeypatch.setattr(baseline, "search_baseline", search)
+    (probed,) = list_forms("allreduce-bucketed", "true")
+    assert [option.samples for option in probed.choice.options] == [1, 2, 4, 8]
+    (broadcast,) = (trial for trial in list_forms("dasgd", "true") if trial.choice)
+    slow = [option for option in broadcast.choice.options if option.transfer_ratio > 1]
+    assert {option.samples for option in slow} == {None}
+    predicted = list_forms("allreduce-bucketed", "false")
+    assert min(trial.compute.accumulation for trial in predicted) == 1
+
+
 def test_a_wider_study_keeps_the_earlier_trials(limits):
     limits["sgp"] = 0.02
     narrow = calibrated(OWN, *SMALL, "algorithm.kind=sgp")
@@ -142,6 +169,13 @@ def test_no_row_replaces_a_written_value(key, stored, monkeypatch):
     monkeypatch.setattr(rules, "choose", lambda *_, **__: rules.Choice(0.1, 0.5))
     trials = calibrated(OWN, *SMALL, f"{key}=0.7").trials
     assert {trial.flat()[stored] for trial in trials} == {0.7}
+
+
+def test_the_momentum_of_a_written_rate_is_announced(monkeypatch):
+    monkeypatch.setattr(rules, "choose", lambda *_, **__: rules.Choice(0.1, 0.5))
+    lines = []
+    calibrated(OWN, *SMALL, "optimizer.lr=0.4", announce=lines.append)
+    assert lines[-1].endswith("optimizer.momentum = 0.3")
 
 
 def test_variants_share_the_easiest_target_and_the_lowest_rate(monkeypatch):

@@ -29,3 +29,11 @@ def test_only_hopeless_rows_have_no_spare_budget():
             assert row.kind in ("independent", "dasgd"), row
         else:
             assert row.budget > 1.5 * row.epochs, row
+
+
+def test_every_row_is_searched_on_2_to_64_ranks():
+    sizes = defaultdict(set)
+    for row in CURRENT.read_searches():
+        if row.kind != "dasgd" or row.accumulation == 1:  # see docs/how-to/sweep.md
+            sizes[row.kind, row.accumulation].add(row.ranks)
+    assert not [form for form in sizes if not sizes[form] >= {2, 4, 8, 16, 32, 64}]
