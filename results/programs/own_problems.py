@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 
 import numpy as np
-from msgspec.structs import replace
 from result_files import markdown, read_rows
 from sweep_checks import (
     CHECKING_SEEDS,
@@ -35,7 +34,7 @@ from sweep_results import Record, write_records
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config import networks, read_study
-from dsgd_bench.config.cells import open_forms
+from dsgd_bench.config.cells import form_choice, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.spec.trial import Trial
@@ -86,7 +85,7 @@ TORCH_SEEDS, TORCH_SEARCH_SEEDS = CHECKING_SEEDS[:7], SEARCH_SEEDS[:2]
 """PyTorch's runs cannot be stacked, so they get fewer seeds."""
 
 SEARCHED_FORMS = 2
-"""Number of accumulations of a row other than all-reduce, by their predicted times."""
+"""Accumulations of a row other than all-reduce: the probed one, and the next best."""
 
 
 def write_study(name: str, packages: Path, path: Path) -> None:
@@ -105,8 +104,8 @@ def write_study(name: str, packages: Path, path: Path) -> None:
     path.write_text(text + OTHER_CONDITIONS)
 
 
-def find_claims(path: Path) -> dict[str, str]:
-    """Run the user's command; return each condition's confirmed winner, if any."""
+def read_answer(path: Path) -> tuple[dict[str, str], dict[str, int]]:
+    """Run the user's command; return confirmed winners, and probed accumulations."""
     options = [f"--set={item}" for item in (*OVERRIDES, "measure.stop_at_target=true")]
     command = ["dsgd-bench", "simulate", path.name, "--confirm", "-j1", *options]
     with path.with_suffix(".txt").open("w") as log:
@@ -114,13 +113,15 @@ def find_claims(path: Path) -> dict[str, str]:
     if process.returncode != TARGET_MISSED:
         process.check_returncode()
     (study,) = read_report(path.parent / "results" / path.stem).studies
-    return {
+    claims = {
         condition: verdict.winner.trial.algorithm
         for column in study.columns
         for condition in (DELAYS, LARGE)
         if condition in column.condition and (verdict := column.verdict).winner
         if verdict.beats_all_reduce and verdict.lead and verdict.lead.significant
     }
+    (large,) = (column for column in study.columns if LARGE in column.condition)
+    return claims, {x.trial.algorithm: x.trial.accumulation for x in large.verdict.rows}
 
 
 def search(trial: Trial) -> tuple[float, float]:
@@ -133,7 +134,10 @@ def search(trial: Trial) -> tuple[float, float]:
 
     def score(rates: list[float]) -> list[float]:
         settings = [(rate, start.momentum) for rate in rates]
-        return [each.score for each in compare(simulate, settings, TORCH_SEARCH_SEEDS)]
+        by_seed = [
+            compare(simulate, settings, [seed], hold=1.3) for seed in TORCH_SEARCH_SEEDS
+        ]
+        return list(np.mean([[each.score for each in x] for x in by_seed], axis=0))
 
     return search_rate(score, start.lr), start.momentum
 
@@ -153,25 +157,33 @@ def time_settings(trial: Trial, simulations: Simulations) -> Sequence[float]:
 
 def compare_rows(path: Path) -> Iterator[Record]:
     """Yield each row's best time in both conditions, with either source of settings."""
-    claims = find_claims(path)
+    claims, accumulations = read_answer(path)
     simulations = Simulations(path.parent / "simulations")
     study = calibrate(read_study(path, OVERRIDES), PilotSetup(path.parent / "results"))
-    study = replace(study, trials=tuple(open_forms.unfold(study.trials)))
-    rows = defaultdict(list)
-    for trial in networks.with_simulated_network(study).trials:
+    piloted, rows = resolve.read_rows(study.tables), defaultdict(list)
+
+    def predict_seconds(form: Trial) -> float:
+        epochs = form_choice.predict_samples(form, protocols.CURRENT, piloted)
+        return epochs * simulations.time_epoch(form)
+
+    for trial in open_forms.unfold(networks.with_simulated_network(study).trials):
         kind, condition = trial.algorithm.kind, name_condition(trial)
         is_bounded = ALGORITHMS[kind].loses_messages and condition == LARGE
         if condition in (DELAYS, LARGE) and not is_bounded:
             rows[condition, kind].append(trial)
     for (condition, kind), forms in sorted(rows.items()):
-        forms.sort(key=simulations.time_budget)
+        trained = accumulations[kind] if condition == LARGE else None
+        forms.sort(
+            key=lambda x: (x.compute.accumulation != trained, predict_seconds(x))
+        )
         count = None if is_all_reduce(kind) else SEARCHED_FORMS
         times = [time_settings(form, simulations) for form in forms[:count]]
-        piloted, searched = np.min(times, axis=0).round(3).tolist()
+        first = round(float(min(x for x, _ in times[: 1 if trained else None])), 3)
+        searched = round(float(min(x for _, x in times)), 3)
         row = {"input": path.stem, "condition": condition, "kind": kind}
         confirmed = int(claims.get(condition) == kind)
-        print(*row.values(), piloted, searched, confirmed, flush=True)
-        yield {**row, "pilot": piloted, "search": searched, "confirmed": confirmed}
+        print(*row.values(), first, searched, confirmed, flush=True)
+        yield {**row, "pilot": first, "search": searched, "confirmed": confirmed}
 
 
 def own_leads() -> str:

@@ -95,14 +95,11 @@ class Simulations:
         plain = simplify(trial)
         name = f"epochs-{trial_id(plain)}-{zlib.crc32(repr(runs).encode())}"
         epochs = self.store(name, lambda: count_epochs(plain, runs))
-        seconds: Array = np.multiply(epochs, self._time_epoch(trial))
+        seconds: Array = np.multiply(epochs, self.time_epoch(trial))
         return seconds
 
-    def time_budget(self, trial: Trial) -> float:
-        """Return the seconds of a trial's whole budget."""
-        return (trial.budget.epochs or 0) * self._time_epoch(trial)
-
-    def _time_epoch(self, trial: Trial) -> float:
+    def time_epoch(self, trial: Trial) -> float:
+        """Return the seconds of an epoch."""
         problem = problems.make_for(trial)
         timing = trial.algorithm, trial.compute, trial.slowdown, trial.problem.batch
         size = trial.compute.parameters or problem.dimension
@@ -173,6 +170,8 @@ def simplify(trial: Trial) -> Trial:
 
 def count_epochs(trial: Trial, runs: Sequence[RunSettings]) -> list[float]:
     """Return the epochs to the target of each run."""
+    if len(runs) > 1 and trial.problem.kind == "torch":  # each may end at its crossing
+        return [count_epochs(trial, [run])[0] for run in runs]
     curves = train(trial, runs, find_end=lambda done: max(c.crossing for c in done))
     return [curve.crossing for curve in curves]
 

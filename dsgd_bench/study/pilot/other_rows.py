@@ -84,7 +84,10 @@ class RowTask:
         return can_stack(self.trial, self.runs.problem)
 
     def _check(self) -> tuple[GridResult, float]:
-        """Take the rate with the fewest failures; a raised one must also be faster."""
+        """Take the rate with the fewest failures; a raised one must also be faster.
+
+        A rate gets twice the seeds unless the next higher one is known to be stable.
+        """
         lr, momentum = self.row.lr, self.row.momentum
         may_raise = self.runs.is_stacked and self.highest_lr >= MIN_RAISE * lr
         higher = min(grid_search.RATE_RATIO * lr, self.highest_lr)
@@ -101,10 +104,15 @@ class RowTask:
             Outcome(rate, momentum, [next(curves) for _ in seeds]) for rate in rates
         ]
         best, raised = outcomes[0], outcomes[-1]
+        is_near_edge = not may_raise or _count_failures(raised)[0]
+        if self.runs.is_stacked and is_near_edge and not any(_count_failures(best)):
+            seeds = self.runs.list_seeds(2 * CHECKED_SEEDS, 1)
+            runs = [RunSettings(lr, momentum, seed) for seed in seeds[CHECKED_SEEDS:]]
+            best.curves.extend(simulate(runs, find_end=_find_end_of_check))
         if any(_count_failures(best)):
             halved = [(lr / 2**count, momentum) for count in range(1, 1 + HALVINGS)]
             outcomes += grid_search.compare(simulate, halved, seeds)
-            best = min(outcomes, key=_count_failures)
+            best = min([best, *outcomes[-HALVINGS:]], key=_count_failures)
         elif math.inf not in raised.crossings and raised.score < best.score - MIN_GAIN:
             best = raised
         budget = self.row.budget * (2 if best.median == math.inf else 1)

@@ -16,6 +16,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, rules
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate, find_record
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import train
@@ -137,6 +138,24 @@ def test_forms_follow_the_samples_of_the_pilot_and_not_of_the_digits(monkeypatch
     assert {option.samples for option in slow} == {None}
     predicted = list_forms("allreduce-bucketed", "false")
     assert min(trial.compute.accumulation for trial in predicted) == 1
+
+
+@pytest.mark.usefixtures("limits")
+def test_a_rate_below_one_that_diverges_is_checked_on_more_seeds(monkeypatch):
+    changes = *SMALL, "algorithm.kind=dasgd"
+    derived = read_study("sweep", changes).trials[0].optimizer.lr / 2
+    late_seed = FIRST_SEARCH_SEED + other_rows.CHECKED_SEEDS
+
+    def simulate(_, runs, **__):
+        curves = [Curve([0.0], [1.0], [0.5]) for _ in runs]
+        for run, curve in zip(runs, curves, strict=True):
+            limit = derived * (0.9 if run.seed == late_seed else 1.1)
+            curve.add(1.0, 0.5 if run.lr < limit else math.nan, 0.0)
+        return curves
+
+    monkeypatch.setattr(other_rows, "train", simulate)
+    (trial,) = calibrated(OWN, *changes).trials
+    assert trial.optimizer.lr == pytest.approx(derived / 2, 0.01)
 
 
 def test_a_wider_study_keeps_the_earlier_trials(limits):
