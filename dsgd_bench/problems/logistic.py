@@ -64,7 +64,8 @@ class Logistic(ProblemExtras):
         Names of columns of `file` to ignore, such as identifiers.
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
-        the numbers of `file` unless it is a LIBSVM file.
+        the numbers of `file` unless it is a LIBSVM file. ``"trimmed"`` also leaves the
+        rows with extreme values out of a regression.
     separator : str
         Character between the cells of a CSV `file`. The default is to detect it.
     decimal : str

@@ -114,6 +114,10 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     defaults = {BUDGET: {"samples": BUDGET_STEPS * global_batch}, SCALING: "auto"}
     if _is_open(tables, MOMENTUM):
         defaults[MOMENTUM] = DEFAULT_MOMENTUM
+    problems = _list_tables(tables, "problem.file")
+    has_table = all(x.get("file") and x.get("kind") == "mlp" for x in problems)
+    if has_table and protocol is protocols.CURRENT:
+        defaults["problem.scaling"] = "trimmed"
     return Sources(_keep_own_rates(tables), defaults, _read_pilot(tables))
 
 

@@ -129,7 +129,7 @@ def _clean(
         if is_thorough:
             _check_label(table, settings, repairs.unlabeled_rows)
         if 0 < repairs.unlabeled_rows < table.rows:
-            table = _select_rows(table, np.flatnonzero(~is_unlabeled))
+            table = select_rows(table, np.flatnonzero(~is_unlabeled))
         table = replace(table, label=columns.parse_label(table, settings))
     except ConfigError as error:
         obstacles.insert(0, str(error))
@@ -213,7 +213,9 @@ def _check_label(table: Table, settings: FileSettings, unlabeled_rows: int) -> N
         )
 
 
-def _select_rows(table: Table, rows: NDArray[np.intp]) -> Table:
+def select_rows(table: Table, rows: NDArray[np.intp]) -> Table:
+    """Return some rows of a table, without the categories that they lack."""
+
     def select(column: Column) -> Column:
         if isinstance(column, NumberColumn):
             return NumberColumn(column.name, column.values[rows])

@@ -13,6 +13,7 @@ from dsgd_bench.problems import formats
 from dsgd_bench.problems.datafiles import (
     cleaning,
     columns,
+    outliers,
     reading,
     samples,
     table,
@@ -52,7 +53,7 @@ def read_samples(
     del content  # so that `encode` can free the columns
     source_bytes = reading.column_bytes(parsed)
     standardize = settings.scaling == "standard" or (
-        settings.scaling == "auto" and kind != "libsvm"
+        settings.scaling != "none" and kind != "libsvm"
     )
     training = rows - held_out
     for index in range(len(parsed)):
@@ -84,7 +85,7 @@ def _read_columns(
     content = cleaning.clean_table(content, settings)
     if kind == "csv":
         columns.check_total_row(content)
-    return content
+    return outliers.trim(content) if settings.scaling == "trimmed" else content
 
 
 def _read_table(path: Path, kind: Format, settings: FileSettings) -> Table:

@@ -13,8 +13,9 @@ from dsgd_bench.io.phrases import inflect
 Task = Literal["auto", "classification", "regression"]
 """The learning task; ``"auto"`` infers it from the labels."""
 
-Scaling = Literal["auto", "standard", "none"]
-"""The scaling of features and targets; ``"auto"`` standardizes all but LIBSVM files."""
+Scaling = Literal["auto", "standard", "none", "trimmed"]
+"""The scaling of features and targets; ``"auto"`` standardizes all but LIBSVM files.
+``"trimmed"`` also leaves out a regression's `outliers`."""
 
 ColumnNames = Annotated[tuple[str, ...], Meta(max_length=10_000)]
 """Names of columns of a table."""
