@@ -9,8 +9,9 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config.study import read_study
-from dsgd_bench.exchanges.integrity.all_reduce import is_checked
+from dsgd_bench.exchanges.integrity.all_reduce import CheckedAllReduceFabric, is_checked
 from dsgd_bench.exchanges.integrity.sample import choose_sample, sample_within
+from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.wrapped import WrappedFabric
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -205,6 +206,27 @@ def test_accepts_model_of_several_blocks(tmp_path, kind, dtype):
     compute = ComputeSpec("emulated", 0.002, parameters=900_001)
     trial = structs.replace(make_trial(kind, dtype, ranks=2), compute=compute)
     assert_intact(run_with_stops(trial, tmp_path))
+
+
+@pytest.mark.parametrize("dtype", ["float16", "float32", "float64"])
+@pytest.mark.parametrize("offset", [-8, 400, 792])
+def test_ignores_an_array_that_one_rank_stores_beside_its_vector(dtype, offset):
+    """Ranks would otherwise record different all-reduces, depending on their heaps."""
+
+    def average_both(fabric):
+        heap = np.zeros(4000, np.uint8)
+        vector = heap[8:408].view(np.float32)
+        start = 8 + offset if fabric.rank == 0 else 3000
+        other = heap[start : start + 8].view(dtype)
+        vector[:], other[:] = fabric.rank, 2 * fabric.rank
+        allocating = WrappedFabric(fabric)
+        allocating.zeros_like = lambda _: vector
+        with CheckedAllReduceFabric(allocating, slice(0, 100, 1), vector) as checked:
+            checked.average(checked.zeros_like(vector))
+            checked.average(other)
+        return vector[0], other[0]
+
+    assert World(2).run(average_both) == [(0.5, 1)] * 2
 
 
 def test_sample_avoids_ballast_and_is_split_among_blocks():

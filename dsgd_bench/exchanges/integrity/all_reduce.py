@@ -107,7 +107,7 @@ class CheckedAllReduceFabric(WrappedFabric, CollectiveResource):
         """Return a view of the sampled elements, if `x` is part of a known vector."""
         address = x.ctypes.data
         for base, vector in self._vectors:
-            start = (address - base) // x.itemsize
+            start = (address - base) // vector.itemsize
             if x.size and 0 <= start < vector.size:
                 return x[sample_within(self._sample, start, start + x.size)]
         return None
