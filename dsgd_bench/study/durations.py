@@ -31,7 +31,7 @@ SLOW_GRADIENT_SECONDS = 0.02
 """Gradient time above which an evaluation would take too long to be timed."""
 
 MPI_OVERHEAD_SECONDS = 0.5
-"""Time for the set-up and the trace of a trial on ranks that are reused."""
+"""CPU time of a reused rank for the set-up and the trace of a trial."""
 
 TRACE_SECONDS = 0.7
 """CPU time to write the trace of a simulated trial, and to report on it."""
@@ -101,8 +101,11 @@ def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | Non
         cores = min(cores, provenance.usable_cores())
     training = max(cost.seconds - plan.TRIAL_OVERHEAD_SECONDS, computing / cores)
     training = min(training, trial.budget.seconds or math.inf)
-    keeps_ranks = environment.is_rank() or identify_series(trial, machine) is not None
-    overhead = MPI_OVERHEAD_SECONDS if keeps_ranks else plan.TRIAL_OVERHEAD_SECONDS
+    overhead = plan.TRIAL_OVERHEAD_SECONDS
+    if environment.is_rank():  # it may be bound, and then sees only its own cores
+        overhead = MPI_OVERHEAD_SECONDS
+    elif identify_series(trial, machine) is not None:
+        overhead = MPI_OVERHEAD_SECONDS * trial.mpi_ranks / cores
     return overhead + training + evaluating / cores
 
 

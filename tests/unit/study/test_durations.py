@@ -13,3 +13,16 @@ def test_a_simulated_trial_is_charged_for_its_trace_and_a_pilots_run_is_not():
     on_mpi, simulated = map(durations.estimate_trial, trials)
     expected = [on_mpi, simulated + durations.TRACE_SECONDS]
     assert durations.estimate_trials(trials) == pytest.approx(expected)
+
+
+def test_ranks_that_share_a_core_set_up_one_after_another(monkeypatch):
+    changes = "algorithm.kind=allreduce", "slowdown.kind=none", "study.ranks=8"
+    (trial,) = read_study("sweep", changes).trials
+    monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 9640))
+    estimates = {}
+    for cores in (2, 8, 64):
+        monkeypatch.setattr(durations.provenance, "usable_cores", lambda n=cores: n)
+        estimates[cores] = durations.estimate_trial(trial)
+    assert estimates[64] == estimates[8]
+    waiting = 3 * durations.MPI_OVERHEAD_SECONDS
+    assert estimates[2] == pytest.approx(estimates[8] + waiting)
