@@ -8,11 +8,11 @@ from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs, split_by_condition
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
-from dsgd_bench.analysis.display_names import name_slowdown
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
+from dsgd_bench.report.conditions import name_condition
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.trace.trials import TrialLocator
 
@@ -46,8 +46,7 @@ def plan_confirmation(study: Study, folder: Path) -> list[Trial]:
         if not (is_requested and (pair := choose_pair(configs))):
             continue
         rows, has_lead = (pair.leader, pair.baseline), True
-        condition = filter(None, (pair.leader.case, name_slowdown(pair.leader.trial)))
-        names = f"{rows[0].name} against {rows[1].name} ({', '.join(condition)})"
+        names = f"{rows[0].name} against {rows[1].name} ({name_condition(rows[0])})"
         if not all(row.trial.id in requested for row in rows):
             printing.print_stderr(
                 f"cannot confirm {names}, because an earlier command ran one of them: "

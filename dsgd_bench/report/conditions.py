@@ -4,7 +4,11 @@ import re
 from collections.abc import Iterable, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdowns
+from dsgd_bench.analysis.display_names import (
+    NO_SLOWDOWN,
+    name_slowdown,
+    name_slowdowns,
+)
 from dsgd_bench.analysis.labels import PARAMETERS_KEY, format_settings
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.model_size import format_count
@@ -81,6 +85,11 @@ def name_config(config: ConfigSummary) -> str:
     if config.trial.slowdown != "none":
         parts.append(label_slowdowns([config])[config.trial.slowdown])
     return ", ".join(part for part in parts if part)
+
+
+def name_condition(config: ConfigSummary) -> str:
+    """Return a configuration's case and slowdown, by their display names."""
+    return ", ".join(filter(None, (_name_case(config), name_slowdown(config.trial))))
 
 
 def label_slowdowns(configs: Sequence[ConfigSummary]) -> dict[str, str]:

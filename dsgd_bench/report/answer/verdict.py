@@ -12,7 +12,7 @@ from math import inf
 from dsgd_bench.analysis.baseline_forms import list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.confirmation import find_confirmation, measure_on_new_seeds
-from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_slowdown
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN
 from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup, split_speedup
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
@@ -22,7 +22,7 @@ from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer.unresolved import UnresolvedRival, find_unresolved
 from dsgd_bench.report.answer.verdict_reason import explain_difference
-from dsgd_bench.report.conditions import describe_configs
+from dsgd_bench.report.conditions import describe_configs, name_condition
 from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_range
 from dsgd_bench.report.tables.results import PAIRED_NOTE, pairing_matters
@@ -297,10 +297,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     if not affected or ranks == 1:  # one rank has nobody to communicate with
         return ""
     first, control = affected[0]
-    places = [
-        ", ".join(filter(None, (config.case, name_slowdown(config.trial))))
-        for _, config in affected
-    ]
+    places = [name_condition(config) for _, config in affected]
     where = f" ({_list_names(places, '; ')})" if len(affected) < len(verdicts) else ""
     example = f" ({places[0]})" if len(affected) > 1 else ""
     others = "no other algorithm does"

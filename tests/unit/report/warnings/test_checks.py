@@ -10,6 +10,7 @@ from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
+from dsgd_bench.report.conditions import name_condition
 from dsgd_bench.report.tables import numbers
 from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.spec.job import Job
@@ -347,5 +348,7 @@ def test_a_warning_names_large_messages_as_the_table_does(tmp_path):
     trace = synthetic.make_trace(small)
     trace.trial, trace.status = large, "diverged"
     synthetic.save(trace, tmp_path / "study")
-    text = warning_text(read_report(tmp_path / "study"))
-    assert "large messages of 2.56M parameters, DASGD" in text
+    result = read_report(tmp_path / "study")
+    assert "large messages of 2.56M parameters, DASGD" in warning_text(result)
+    names = set(map(name_condition, result.studies[0].configs))
+    assert "large messages of 2.56M parameters, no slowdown" in names
