@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shlex
 import sys
 from pathlib import Path
@@ -18,6 +17,10 @@ from tests.integration.slurm.virtual_cluster import (
     wait_until,
 )
 from tests.support.manual import readme_block
+from tests.support.runs.summaries import read_verdicts
+
+# Read at collection, so that CI notices a changed README without running the jobs.
+_, _, NEW_MACHINE, SUBMIT, REPORT = readme_block("dsgd-bench submit")
 
 STUDY = """\
 study = { ranks = [2, 4, 6], budget = { steps = 4 }, repeats = 1 }
@@ -41,16 +44,17 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
         _, *words = shlex.split(line, comments=True)
         return slurm.check_output(sys.executable, "-m", "dsgd_bench", *words, *options)
 
-    *_, new_study, _ = readme_block("dsgd-bench new study")
-    new_machine, submit, status, report = readme_block("dsgd-bench submit")
-    run(new_study)
-    run(new_machine)
+    run(NEW_MACHINE)
     small_model = "--parameters=20K", "--gradient-time=4ms"
-    run(submit, *small_model, "--set=algorithm.kind=sgp", "--set=slowdown.kind=none")
+    rows = "--set=algorithm.kind=allreduce,sgp", "--set=slowdown.kind=none"
+    run(SUBMIT, *small_model, *rows)
     wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
-    assert re.search(r"3 +finished", run(status)), slurm.printed()
-    run(report)
-    assert (slurm.folder / report.partition("# writes ")[2]).is_file()
+    run(REPORT)
+    page = slurm.folder / REPORT.partition("# writes ")[2]
+    assert page.is_file()
+    winners = [verdict["winner"] for verdict in read_verdicts(page.parent)]
+    assert len(winners) == 3, slurm.printed()
+    assert all(winners), slurm.printed()
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ from tests.support.manual import (
     INSTALLATION,
     README,
     advised_training_script,
-    readme_block,
     shell_blocks,
 )
 from tests.support.paths import ROOT
@@ -52,6 +51,11 @@ FIRST_COMMANDS = (
     f"dsgd-bench run sweep {ONE_CELL}",
     f"dsgd-bench run standard --size small --set study.repeats=1 {ONE_CELL}",
 )
+SIMULATE_STANDARD = "dsgd-bench simulate standard --nodes 4"
+
+# Read at collection, so that CI notices a changed page without installing anything.
+WITH_MAKE, WITH_PIP, AS_WHEEL, CHECKS = shell_blocks(INSTALLATION)
+(MAKE_SMOKE, _, MAKE_TEST), (ACTIVATE, *_), *_ = shell_blocks(README)
 
 TEST_TOOLS = ("pytest", "pytest-mpi", "pytest-timeout", "pytest-xdist", "pyyaml")
 READERS = [
@@ -175,20 +179,18 @@ def from_wheel(place, request):
 
 def from_git_url(place, request):
     """Follow the installation page with the URL of this repository."""
-    _, with_pip, _, (doctor, _) = shell_blocks(INSTALLATION)
-    place.shell(f"REPOSITORY=file://localhost{ROOT}", *with_pip, doctor)
+    doctor, _ = CHECKS
+    place.shell(f"REPOSITORY=file://localhost{ROOT}", *WITH_PIP, doctor)
     command = "dsgd-bench simulate smoke"
-    assert "DSGD_BENCH_RESULT OK" in place.shell(with_pip[1], command, "rm -r results")
+    assert "DSGD_BENCH_RESULT OK" in place.shell(WITH_PIP[1], command, "rm -r results")
     return place.folder / "dsgd"
 
 
 def from_checkout(place, request):
     """Follow the README and the installation page in a clone."""
     place.run("git", "clone", "--quiet", ROOT, "clone")
-    with_make, _, as_wheel, checks = shell_blocks(INSTALLATION)
-    (smoke, _, test), (activate, *_), *_ = shell_blocks(README)
-    assert test.startswith("make test ")  # a step of .ci/run
-    place.shell("cd clone", smoke, activate, *with_make, *as_wheel, *checks)
+    assert MAKE_TEST.startswith("make test ")  # a step of .ci/run
+    place.shell("cd clone", MAKE_SMOKE, ACTIVATE, *WITH_MAKE, *AS_WHEEL, *CHECKS)
     return place.folder / "clone" / ".venv"
 
 
@@ -230,7 +232,7 @@ def test_the_commands_of_the_readme_work(install, extent, tmp_path, request):
     predict = re.search(r"\$ (dsgd-bench recommend .*)", example)[1]
     train = "mpiexec -n 2 python train.py"
     if extent == "whole":
-        assert "predicted" in place.shell(*start, *readme_block("simulate standard"))
+        assert "predicted" in place.shell(*start, SIMULATE_STANDARD)
     if install is not from_checkout:  # which has run smoke in its own folder
         for command in FIRST_COMMANDS:
             assert "DSGD_BENCH_RESULT OK" in place.shell(*start, command)
