@@ -452,7 +452,9 @@ def result_columns() -> Iterator[str]:
     yield table(header, configs)
     yield "## Trials"
     yield "`results.trials` has one row per trial, including those that crashed."
-    yield table(header, runs)
+    yield table(header, [row for row in runs if row not in configs])
+    shared = ", ".join(row[0] for row in runs if row in configs)
+    yield f"As for a [configuration](#configurations), but of one trial: {shared}."
     yield "## Parameter servers"
     yield (
         "`servers.csv` has one row per configuration with parameter servers. Its first "
