@@ -10,6 +10,8 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.exchanges import fused_update
 from dsgd_bench.exchanges.fused_update import FusedUpdate
+from dsgd_bench.exchanges.sums import running_sums
+from dsgd_bench.exchanges.sums.running_sums import RunningSums
 from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import TIME_CATEGORIES
@@ -61,7 +63,7 @@ def slow_workers(calls: Counter[int]) -> type[TrialWorker]:
 def slow_fused_updates(monkeypatch: pytest.MonkeyPatch, calls: Counter[int]) -> None:
     """Slow down the fused updates, which bypass the optimizer's methods."""
     take_arrivals, create = SumReplicas._take_arrivals, FusedUpdate.__init__
-    gossip_step, fabrics = fused_update.gossip_step, {}
+    open_sums, fabrics = RunningSums.__init__, {}
 
     def take_slowly(replicas: SumReplicas, **options: int) -> Any:
         with_delay(lambda: None, replicas._fabric, calls)()
@@ -71,12 +73,23 @@ def slow_fused_updates(monkeypatch: pytest.MonkeyPatch, calls: Counter[int]) -> 
         create(update, fabric, *others)
         fabrics[id(update._scratch)] = fabric
 
-    def step_slowly(*arguments: Any) -> None:
-        with_delay(gossip_step, fabrics[id(arguments[-1])], calls)(*arguments)
+    def open_and_register(sums: RunningSums, fabric: Fabric, *others: Any) -> None:
+        open_sums(sums, fabric, *others)
+        fabrics[id(sums._scratch)] = fabric
+
+    def slow_down(module: Any, name: str) -> None:
+        kernel = getattr(module, name)
+
+        def run_slowly(*arguments: Any) -> None:
+            with_delay(kernel, fabrics[id(arguments[-1])], calls)(*arguments)
+
+        monkeypatch.setattr(module, name, run_slowly)
 
     monkeypatch.setattr(SumReplicas, "_take_arrivals", take_slowly)
     monkeypatch.setattr(FusedUpdate, "__init__", create_and_register)
-    monkeypatch.setattr(fused_update, "gossip_step", step_slowly)
+    monkeypatch.setattr(RunningSums, "__init__", open_and_register)
+    slow_down(fused_update, "gossip_step")
+    slow_down(running_sums, "summed_update")
 
 
 def run_and_attribute(

@@ -346,7 +346,12 @@ def _has_claim(summary: ConfigSummary, claim: str) -> bool:
     if algorithm is None:
         return False
     row = algorithm.form_of or summary.trial.algorithm
-    forms = [x for kind, x in ALGORITHMS.items() if (x.form_of or kind) == row]
+    declared = {form.kind for form in algorithm.forms}  # a renamed copy keeps these
+    forms = [
+        facts
+        for kind, facts in ALGORITHMS.items()
+        if (facts.form_of or kind) == row or kind in declared
+    ]
     return any(claim in form.claims for form in (algorithm, *forms))
 
 
