@@ -248,6 +248,16 @@ def writes_rate(optimizer: Table) -> bool:
     return bool({"lr", "momentum"} & optimizer.keys() or is_rescaled or not is_nesterov)
 
 
+def without_rate(tables: Table) -> Table:
+    """Return a study's tables without the keys that `writes_rate` looks for."""
+    written = "lr", "momentum", "nesterov", "raw_lr", "reference_batch"
+    optimizers = [
+        {key: value for key, value in table.items() if key not in written}
+        for table in _list_tables(tables, LR)
+    ]
+    return tables | {"optimizer": optimizers if len(optimizers) > 1 else optimizers[0]}
+
+
 def _is_open(tables: Table, key: str) -> bool:
     return any(_omits(table, key, tables) for table in _list_tables(tables, key))
 

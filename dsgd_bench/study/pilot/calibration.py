@@ -66,6 +66,9 @@ def calibrate(study: Study, setup: PilotSetup) -> Study:
 def find_record(study: Study, results: Path) -> PilotRecord | None:
     """Return the choices of an earlier pilot for a study's open settings, if any."""
     chosen: PilotRecord | None = NO_CHOICES
+    if (target := _find_kept_target(study, results)) is not None:
+        chosen = find_record(_with_target(study, target), results)
+        return chosen and structs.replace(chosen, target_loss=target)
     if resolve.list_for_pilot(study):
         chosen = record.read(_locate(study, list_references(study), results))
     return chosen and _add_rows(study, chosen, PilotSetup(results), may_run=False)
@@ -81,10 +84,34 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
     TraceError
         If the record cannot be read or written.
     """
+    if (target := _find_kept_target(study, setup.results)) is not None:
+        setup.announce(f"The target stays at an earlier pilot's loss of {target}.")
+        chosen = obtain_record(_with_target(study, target), setup)
+        return structs.replace(chosen, target_loss=target)
     chosen = NO_CHOICES
     if resolve.list_for_pilot(study):
         chosen = _obtain_choices(study, setup)
     return _add_rows(study, chosen, setup, may_run=True)
+
+
+def _find_kept_target(study: Study, results: Path) -> float | None:
+    """Return the target that a pilot chose before the study wrote its rate, if any.
+
+    A target of its own would be easier for a worse rate, and could make it look faster.
+    """
+    is_current = protocols.find(study.tables) is protocols.CURRENT
+    if not (is_current and TARGET in resolve.list_for_pilot(study)):
+        return None
+    if record.read(_locate(study, list_references(study), results)):
+        return None
+    earlier = structs.replace(study, tables=resolve.without_rate(study.tables))
+    chosen = record.read(_locate(earlier, list_references(earlier), results))
+    return chosen and chosen.target_loss
+
+
+def _with_target(study: Study, loss: float) -> Study:
+    tables = resolve.with_values(study.tables, {TARGET: {"loss": loss}})
+    return read_study(structs.replace(study, tables=tables))
 
 
 def _locate(study: Study, references: Sequence[Trial], results: Path) -> Path:
@@ -122,8 +149,8 @@ def _obtain_choices(study: Study, setup: PilotSetup) -> PilotRecord:
         setup.announce(line)
     if previous is not None and chosen.target_loss not in (None, previous):
         setup.announce(
-            "The target has changed with the study. To compare with earlier trials on "
-            f"the same data, add --set=measure.target.loss={previous}"
+            "The target has changed with the study. If its data and label have not, "
+            f"you can keep the earlier one with --set=measure.target.loss={previous}"
         )
     budget, ranks = references[0].budget, references[0].ranks
     is_per_rank = budget.steps or budget.samples_per_rank

@@ -197,6 +197,38 @@ def test_the_momentum_of_a_written_rate_is_announced(monkeypatch):
     assert lines[-1].endswith("optimizer.momentum = 0.3")
 
 
+@pytest.mark.usefixtures("limits")
+@pytest.mark.parametrize(
+    "written",
+    [
+        ["optimizer.lr=0.4"],
+        ["optimizer.lr=0.1,0.4"],
+        ["optimizer.momentum=0"],
+        ["optimizer.nesterov=false"],
+        ["algorithm.optimizer.lr=0.4"],
+    ],
+)
+def test_a_written_rate_keeps_the_target_of_an_earlier_pilot(written, monkeypatch):
+    def choose(*_, has_target, **__):
+        return rules.Choice(0.1, None if has_target else 0.9)
+
+    monkeypatch.setattr(rules, "choose", choose)
+    calibrated(OWN, *SMALL)
+    for _ in range(2):
+        study = calibrated(OWN, *SMALL, *written)
+        assert {trial.measure.target_loss for trial in study.trials} == {0.5}
+    preview = find_record(read_study("sweep", (OWN, *SMALL, *written)), Path("results"))
+    assert preview.target_loss == 0.5
+
+
+@pytest.mark.usefixtures("limits")
+def test_a_written_rate_that_came_first_keeps_its_own_target(monkeypatch):
+    monkeypatch.setattr(rules, "choose", lambda *_, **__: rules.Choice(0.1, 0.9))
+    first = calibrated(OWN, *SMALL, "optimizer.lr=0.4")
+    calibrated(OWN, *SMALL)
+    assert ids(calibrated(OWN, *SMALL, "optimizer.lr=0.4").trials) == ids(first.trials)
+
+
 def test_variants_share_the_easiest_target_and_the_lowest_rate(monkeypatch):
     choices = [rules.Choice(0.1, 0.3), rules.Choice(0.2, 0.6)]
     monkeypatch.setattr(rules, "choose", lambda *_, **__: choices.pop())
