@@ -53,8 +53,9 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
     verdicts = [column.verdict for column in columns]
     headline = choose_headline(columns)
     times = table.build_table(columns, headline)
-    margin = headline.verdict.lead
-    compared = [headline.verdict.leaders[0], margin.over] if margin else []
+    leaders = headline.verdict.leaders
+    margin = headline.verdict.lead or headline.verdict.close_lead
+    compared = [leaders[0], margin.over] if margin else leaders[:2]
     brief = [
         Note("Key", table.explain_marks(times, columns)),
         Note("Why", notes.explain_stated(lead.list_stated(headline, columns), columns)),

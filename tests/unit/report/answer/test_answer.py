@@ -298,6 +298,17 @@ def make_sweep_runs(seconds_of, *changes):
     ]
 
 
+@pytest.mark.parametrize("seconds", [3.9, 4.0], ids=["close", "equal"])
+def test_forms_are_named_without_a_clear_lead(seconds):
+    def seconds_of(trial):
+        return {"osgp": seconds, "allreduce-bucketed": 4.0}.get(trial.algorithm.kind)
+
+    changes = "study.ranks=8", "slowdown.kind=none", "compute.parameters=2560000"
+    forms = note(answer(make_sweep_runs(seconds_of, *changes)), "Forms")
+    assert "OSGP" in forms
+    assert "bucketed all-reduce" in forms
+
+
 def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
     def seconds_of(trial):
         if trial.algorithm.kind == "osgp" and trial.compute.accumulation == 2:
