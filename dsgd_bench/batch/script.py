@@ -19,6 +19,7 @@ from markupsafe import Markup
 
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import files
 
 SCRIPT_FILE, TRIALS_FILE, MACHINE_FOLDER = "job.sh", "trials.txt", "machine"
 """Names in a job's folder: the script, the trial list and the machine file's folder."""
@@ -79,6 +80,15 @@ def _add_confirmation(script: str) -> str:
         lambda match: match[0].replace(f"{match[1]} run", f"{match[1]} run --confirm"),
         script,
     )
+
+
+def confirms_leads(folder: Path) -> bool:
+    """Return whether the script in a job's folder runs with ``--confirm``."""
+    try:
+        script = files.read_text(folder / SCRIPT_FILE)
+    except (OSError, ValueError):
+        return False
+    return any(" --confirm" in match[0] for match in _RUN_COMMAND.finditer(script))
 
 
 def replace_command(script: str, words: Sequence[str]) -> str:

@@ -101,10 +101,15 @@ def _keep_unrecorded(
     sizes -= {trial.mpi_ranks for trial in trials}
     kept = {}
     for name, description in listed.items():
-        match = _DESCRIPTION.match(description)
-        if name in unrecorded and match and int(match["ranks"]) in sizes:
+        if name in unrecorded and read_ranks(description) in sizes:
             kept[name] = description
     return kept
+
+
+def read_ranks(description: str) -> int | None:
+    """Return the number of ranks in a trial's description, if it has one."""
+    match = _DESCRIPTION.match(description)
+    return int(match["ranks"]) if match else None
 
 
 def record_command(

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from dsgd_bench.analysis.selection.folder import list_withdrawn, read_missing
-from dsgd_bench.batch import records, registry, states
+from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import has_earlier_rule, trial_id, unhashed_id
@@ -192,14 +192,9 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         folder, jobs=[(job_records[path], job_states[path]) for path in job_records]
     )
     status.notes = submit.unknown_state_notes(job_records, job_states)
-    states_by_trial: dict[str, set[str]] = {}
-    for record, state in status.jobs:
-        for trial in record.trials:
-            states_by_trial.setdefault(trial, set()).add(state)
+    states_by_trial = _collect_job_states(job_records, job_states, index)
     for name, (description, trial_folder) in index.items():
-        jobs = states_by_trial.get(name, set()) | states_by_trial.get(
-            trial_folder.name, set()
-        )
+        jobs = states_by_trial[name] | states_by_trial[trial_folder.name]
         _add_trial(status, name, description, trial_folder, jobs)
     if study is None:
         _leave_out_withdrawn(status)
@@ -210,6 +205,28 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     if not any(states.is_active(state) for _, state in status.jobs):
         _add_due_confirmations(status, index)
     return status
+
+
+def _collect_job_states(
+    job_records: dict[Path, records.JobRecord],
+    job_states: dict[Path, str],
+    index: "TrialIndex",
+) -> defaultdict[str, set[str]]:
+    """Return the states of each trial's jobs.
+
+    A job chooses its confirming trials itself, so its record does not list them.
+    """
+    states_by_trial: defaultdict[str, set[str]] = defaultdict(set)
+    for path, record in job_records.items():
+        for name in record.trials:
+            states_by_trial[name].add(job_states[path])
+    unlisted = index.keys() - states_by_trial.keys()
+    for path, record in job_records.items():
+        if states.is_active(job_states[path]) and script.confirms_leads(path):
+            for name in unlisted:
+                if pending.read_ranks(index[name][0]) == record.ranks:
+                    states_by_trial[name].add(job_states[path])
+    return states_by_trial
 
 
 def _leave_out_withdrawn(status: StatusSummary) -> None:

@@ -12,6 +12,7 @@ import numpy as np
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.confirmation import NEW_SEEDS
 from dsgd_bench.arrays.cuda_environment import format_install_command
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.base import BatchSystem, JobRequest, SubmitResponse
@@ -176,6 +177,7 @@ def plan_submission(
             *unknown_state_notes(job_records, job_states),
             *describe_replaced_jobs(submission.folder, job_records, job_states),
             *advise_probes(to_submit, sum(group.seconds or 0 for group in groups)),
+            *_describe_added_runs(groups),
             *_describe_benchmark(to_submit, submission),
             *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
@@ -189,6 +191,17 @@ def _requests_other_nodes(submission: Submission, folder: TrialFolder) -> bool:
         if before and now:  # a job has its own copy of the template
             return structs.replace(before, template=now.template) != now
     return False
+
+
+def _describe_added_runs(groups: Sequence[TrialGroup]) -> Iterator[str]:
+    """Yield a note on the runs that the jobs' estimates include, but not the counts."""
+    added = []
+    if any(trial.is_open for group in groups for trial in group.trials):
+        added.append("short probes before the trials")
+    if any(group.confirms for group in groups):
+        added.append(f"{2 * NEW_SEEDS} more trials for each lead at the largest size")
+    if added:
+        yield f"the estimate includes {' and '.join(added)}"
 
 
 def _describe_benchmark(

@@ -5,6 +5,7 @@ import re
 import time
 
 import pytest
+from msgspec import structs
 
 from dsgd_bench import cli
 from dsgd_bench.batch import records
@@ -16,6 +17,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec
 from dsgd_bench.study.submission import status
+from dsgd_bench.trace import pending
 from tests.support.processes.slurm_jobs import (
     build_submission,
     run_submit,
@@ -55,6 +57,27 @@ def test_counts_each_trial_once_and_shows_failure_reasons(
         assert re.search(r"102 +running +4 +2 +3 +0 ", out)
         assert f"({trial_id(four[0])}) failed: rank 3 raised ValueError: [x]\n" in out
         assert "more" not in out
+
+
+@pytest.mark.parametrize(
+    ("options", "job", "expected"),
+    [
+        (["--confirm"], "RUNNING", "queued"),
+        (["--confirm"], "CANCELLED", "missing"),
+        ([], "RUNNING", "missing"),
+    ],
+)
+def test_an_active_job_holds_the_trials_that_confirm_its_leads(
+    options, job, expected, submit_folder, slurm_control, capsys
+):
+    run_submit(*options)
+    assert ("12 more trials" in capsys.readouterr().out) == bool(options)
+    submission = build_submission(submit_folder)
+    first = next(trial for trial in submission.study.trials if trial.ranks == 4)
+    added = structs.replace(first, repeat=3, seed=3)
+    pending.update_list(submission.folder, [added])
+    (slurm_control / "queue").write_text(f"101|RUNNING\n102|{job}\n")
+    assert status.read_status(submission.folder).trials[trial_id(added)][1] == expected
 
 
 def test_rejects_a_folder_without_trials(submit_folder, slurm_control, capsys):
