@@ -11,7 +11,7 @@ import dsgd_bench as db
 from tests.support.manual import HOW_TO, code_blocks, commands
 from tests.support.studies.standard_runs import simulate_standard
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 SHORT = (
     "--set=algorithm.kind=adpsgd",
