@@ -106,7 +106,7 @@ def _find_kept_target(study: Study, results: Path) -> float | None:
         return None
     earlier = structs.replace(study, tables=resolve.without_rate(study.tables))
     chosen = record.read(_locate(earlier, list_references(earlier), results))
-    return chosen and chosen.target_loss
+    return chosen.target_loss if chosen else None
 
 
 def _with_target(study: Study, loss: float) -> Study:
