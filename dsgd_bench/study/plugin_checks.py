@@ -128,7 +128,7 @@ def _slowdown_schedule(
 
 def _write_fingerprints(result: Path) -> None:
     """Write the fingerprints of the trials on standard input to a file."""
-    trials = [Trial.from_json(text) for text in json.load(sys.stdin)]
+    trials = [Trial.from_json(text) for text in json.load(sys.stdin.buffer)]
     for trial in trials:
         loader.trust(trial.sources)
     files.write_bytes(result, msgspec.json.encode([*map(_fingerprints, trials)]))

@@ -92,6 +92,7 @@ class _Inspector:
         self.owner = os.getpid()
         environment = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
         environment[LOCKING_VARIABLE] = "FALSE"
+        environment["PYTHONIOENCODING"] = "ascii"  # of the JSON lines in both pipes
         self._process = subprocess.Popen(
             [sys.executable, "-P", __file__],  # run by path: no package imports needed
             stdin=subprocess.PIPE,
@@ -122,7 +123,8 @@ class _Inspector:
             return
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
-                pipe.close()
+                with suppress(BrokenPipeError):  # `inspect` has reported the exit
+                    pipe.close()
         self._process.wait()
 
 

@@ -277,3 +277,9 @@ def test_a_slowdown_must_be_a_function_of_its_arguments(study, returned, message
     slow = study(module=module, more='slowdown = { kind = "mine.py:slow", factor = 3 }')
     with pytest.raises(ConfigError, match=message):
         plan.estimate_costs(slow)
+
+
+@pytest.mark.slow
+def test_a_new_process_reads_its_trials_under_any_output_encoding(study, monkeypatch):
+    monkeypatch.setenv("PYTHONIOENCODING", "utf-16")
+    assert len(plugin_checks._fingerprints_in_new_process(study().trials[:1])) == 1

@@ -1,6 +1,7 @@
 """Plausibility checks of HDF5 datasets, and the time limit for reading a file."""
 
 import time
+from contextlib import closing
 
 import h5py
 import pytest
@@ -36,3 +37,19 @@ def test_timeout_message_includes_allowance_for_file_size(tmp_path, monkeypatch)
     monkeypatch.setattr(inspector, "_read_all", spin)
     message = inspector._read_in_child(tmp_path / "large.h5")
     assert message == "reading it takes more than 1 s"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "cp037"])
+def test_inspects_under_any_output_encoding(tmp_path, monkeypatch, encoding):
+    monkeypatch.setenv("PYTHONIOENCODING", encoding)
+    h5py.File(tmp_path / "größe.h5", "w").close()
+    with closing(inspector._Inspector()) as process:
+        assert process.inspect(tmp_path / "größe.h5") == ""
+
+
+def test_closes_quietly_after_the_process_was_killed(tmp_path):
+    with closing(inspector._Inspector()) as process:
+        process._process.kill()
+        process._process.wait()
+        with pytest.raises(OSError, match="has exited"):
+            process.inspect(tmp_path / "file.h5")
