@@ -220,7 +220,8 @@ def test_an_archive_keeps_definition_and_resolution(mixed, tmp_path):
         r.trial.id: r.target for r in archive.read_archive(tmp_path / "archive.db").rows
     }
     assert stored == {
-        r.trial.id: replace(r.target, epochs=None, steps=None) for r in source.rows
+        r.trial.id: replace(r.target, epochs=None, steps=None, spacing=None)
+        for r in source.rows
     }
 
 

@@ -104,11 +104,12 @@ def test_rejects_other_files_and_newer_schemas(two_commit_archive, tmp_path):
     assert "is damaged or truncated" in message(other, result)
     assert "it is a folder, not a file" in message(tmp_path, result)
     with sqlite3.connect(two_commit_archive) as base:
-        base.execute("PRAGMA user_version = 8")
+        base.execute(f"PRAGMA user_version = {archive.SCHEMA_VERSION + 1}")
     base.close()
-    assert "has schema 8, and this version of dsgd-bench reads up to 7" in message(
-        two_commit_archive, result
-    )
+    assert (
+        f"has schema {archive.SCHEMA_VERSION + 1}, and this version of dsgd-bench "
+        f"reads up to {archive.SCHEMA_VERSION}"
+    ) in message(two_commit_archive, result)
 
 
 @pytest.mark.usefixtures("any_trace_is_valid")
