@@ -64,6 +64,7 @@ GUARDS = (
     "integration/compat/test_moved_names.py",
     "integration/compat/test_public_interface.py",
     "integration/compat/test_released_names.py",
+    "integration/compat/test_searched_sweep.py",
     "meta",
     "unit/compat",
 )
@@ -78,6 +79,20 @@ SWEEP_COMMANDS = (
     "integration/cli/test_sweep.py",
 )
 """The sweep's command-line tests, of which CI runs every case, whatever it costs."""
+
+SWEEP_UNITS = (
+    *QUICK,
+    "algorithms/test_damaged_transfers.py",
+    "unit/config",
+    "unit/study/pilot",
+    "unit/study/stacked",
+    "unit/study/submission",
+    "unit/study/test_form_probes.py",
+    "unit/trial/scoring",
+)
+"""The sweep's other tests, of which CI runs the cases up to `SWEEP_SECONDS`."""
+
+SWEEP_SECONDS = 2.0
 
 EXTENSIONS = (
     "algorithms/compressed",
@@ -202,7 +217,7 @@ def pytest_collection_modifyitems(
         chosen = choose_per_function(only_slow)
         keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
     if option.sample:  # last, or a case that was never timed would take the place
-        keep(lambda item: is_marked(item, "ci") or not is_expensive(item))
+        keep(lambda item: is_marked(item, "ci") or is_affordable(item))
         chosen = choose_per_function(items)
         keep(lambda item: item in chosen or not is_within(item.path, *EXTENSIONS))
 
@@ -240,8 +255,15 @@ def add_derived_markers(item: pytest.Item) -> None:
 
 
 def is_expensive(item: pytest.Item) -> bool:
-    """Return whether a case is left to the lanes because of its recorded duration."""
+    """Return whether a case exceeded the time limit of its suite."""
     return recorded_seconds(item.nodeid) > 0 and not is_within(item.path, *GUARDS)
+
+
+def is_affordable(item: pytest.Item) -> bool:
+    """Return whether CI has time for a case; the sweep's cases get more."""
+    if is_within(item.path, *SWEEP_UNITS):
+        return recorded_seconds(item.nodeid) <= SWEEP_SECONDS
+    return not is_expensive(item)
 
 
 def is_exhaustive(item: pytest.Item) -> bool:

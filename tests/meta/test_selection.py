@@ -131,7 +131,7 @@ def test_emulated_gpus_cannot_skip_in_hosted_jobs_even_of_forks(monkeypatch):
 
 
 def test_selection_names_only_existing_paths_and_algorithms():
-    paths = *selection.QUICK, *selection.CORE_FILES
+    paths = *selection.SWEEP_UNITS, *selection.CORE_FILES
     paths += selection.GUARDS + selection.SWEEP_COMMANDS + selection.EXTENSIONS
     assert not [path for path in paths if not (selection.TESTS / path).exists()]
     assert set(selection.CORE_ALGORITHMS) <= set(ALGORITHMS)

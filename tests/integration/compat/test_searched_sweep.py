@@ -15,7 +15,7 @@ from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 from tests.integration.compat.searched_sweep import COMMANDS, ONE_CELL, OVERRIDES
 
-pytestmark = [pytest.mark.slow, pytest.mark.ci]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
