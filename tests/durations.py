@@ -20,7 +20,7 @@ RECORD = Path(__file__).with_suffix(".json")
 LIMIT_SECONDS = {
     "slow": 0.5,
     "cli-slow": 8.0,
-    "torch": 2.0,
+    "torch": 1.0,
     "kernels": 12.0,  # any case may be the one that waits for the compiler
 }
 """Suite of .ci/suites.mk -> the duration above which a case is expensive.
