@@ -100,12 +100,14 @@ EXTENSIONS = (
     "algorithms/local_steps",
     "algorithms/servers",
     "unit/analysis/standard",
+    "unit/config/standard",
     "unit/report/standard",
     "unit/study/standard",
     "unit/tools",
     "unit/trial/standard",
 )
-"""The rivals and the tools beside the sweep, of which CI runs one case per function."""
+"""The rivals and the tools beside the sweep, of which CI runs one case per function,
+unless it is slow."""
 
 SELF_CONTAINED = ("integration/cli", "integration/compat")
 """The integration tests that need no ranks, root or extra packages."""
@@ -268,7 +270,7 @@ def is_affordable(item: pytest.Item) -> bool:
 
 def is_exhaustive(item: pytest.Item) -> bool:
     """Return whether CI runs a case only if it is marked ``ci``."""
-    if is_within(item.path, "integration/torch", "integration/libraries"):
+    if is_within(item.path, "integration/torch", "integration/libraries", *EXTENSIONS):
         return is_marked(item, "slow")
     return is_marked(item, "exhaustive", "hosts", "slurm")
 

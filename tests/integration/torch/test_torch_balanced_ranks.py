@@ -37,17 +37,9 @@ CHECKS = (
     "too_many_epochs_are_rejected",
     "differing_epochs_are_rejected",
 )
-IN_CI = (
-    "allreduce_equals_one_process",
-    "unequal_shares_keep_the_overlap",
-    "a_busy_rank_holds_nobody_up",
-    "a_checkpoint_resumes_with_other_ranks_and_batches",
-    "schedules_follow_all_ranks",
-    "differing_samplers_are_rejected",
-)
 
 CASES = [
-    *check_cases(3, (*CHECKS, "other_algorithms_cover_each_epoch_once"), IN_CI),
+    *check_cases(3, (*CHECKS, "other_algorithms_cover_each_epoch_once")),
     *check_cases(4, ("workers_of_several_ranks_are_balanced",)),
 ]
 

@@ -18,11 +18,6 @@ CHECKS = (
     "a_state_without_settings_repeats_no_outer_step",
     "full-disk",  # it ends the launch
 )
-IN_CI = (
-    "a_signal_to_one_rank_leads_to_one_checkpoint",
-    "a_failed_write_leaves_the_earlier_checkpoint",
-    "full-disk",
-)
 
 CAN_MEASURE = platform.libc_ver()[0] == "glibc" and os.access(
     "/proc/self/clear_refs", os.W_OK
@@ -33,7 +28,7 @@ CAN_MEASURE = platform.libc_ver()[0] == "glibc" and os.access(
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    [*check_cases(2, CHECKS, IN_CI), *check_cases(3, CHECKS[1:7])],
+    [*check_cases(2, CHECKS), *check_cases(3, CHECKS[1:7])],
 )
 def test_checkpoints(job, ranks, check):
     if "memory" in check and not CAN_MEASURE:

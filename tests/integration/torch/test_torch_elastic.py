@@ -155,7 +155,7 @@ def check_kill(folder, method, victim, **plan):
     ("method", "victim"),
     [
         *zip(METHODS, itertools.cycle([2, 0])),
-        pytest.param("allreduce", 2, marks=pytest.mark.ci),
+        ("allreduce", 2),
         ("diloco", 0),
     ],
 )
@@ -215,7 +215,6 @@ def test_the_lost_steps_of_a_slower_rank_are_named():
     assert re.search("reached step 4 .* checkpoint at step 2", message)
 
 
-@pytest.mark.ci
 def test_a_restart_with_another_algorithm_is_rejected_and_loses_nothing(tmp_path):
     attempts = ([0], (0, 4, "SIGTERM")), ([0], None), ([0], None)
     statuses, messages = run_job(tmp_path, *attempts, second_algorithm="adpsgd")

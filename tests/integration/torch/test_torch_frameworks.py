@@ -71,7 +71,6 @@ IN_CI = (
     "released_checkpoints_resume",
     "misplaced_arguments_are_explained",
     "an_untested_major_version_is_reported_once",
-    "the_trainer_example_learns_and_resumes",
 )
 
 

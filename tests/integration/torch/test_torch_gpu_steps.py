@@ -31,10 +31,6 @@ CHECKS = (
     "no_batch_size_is_autotuned_on_the_clock",
     "ballast_changes_no_loss",
 )
-IN_CI = (
-    "the_memory_check_counts_activations",
-    "parts_are_final_on_the_callbacks_stream",
-)
 
 FIXED_SYNCHRONIZATIONS = 5
 """The loss, the update, and the reading, staging and writing of the markers."""
@@ -48,7 +44,7 @@ CHUNKS_AWAITED = {"adpsgd-shared": 0, "odsgd-colocated": 0, "osgp": 25, "dasgd":
 """Chunks of a model that are awaited in turn, since MPI reads or reuses the buffer."""
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS, IN_CI))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS))
 def test_gradients(gpu_job, ranks, check):
     gpu_job(ranks, "gpu_gradient_checks").check(check)
 

@@ -31,7 +31,6 @@ MUTATIONS = (
     "without_the_clipping_before_the_update",
     "without_the_average_before_its_repetition",
 )
-IN_CI = ("without_the_bucket_before_nccl",)
 
 SHARDED = (
     "synchronous_algorithms_equal_whole_models_on_the_cpu",
@@ -50,7 +49,7 @@ ADAPTERS = "with_trainer", "with_lightning", "with_accelerate"
 MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_spec(x)]
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS + MUTATIONS, IN_CI))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(2, CHECKS + MUTATIONS))
 def test_on_gpus(gpu_job, ranks, check):
     if check in MUTATIONS and emulated_cuda.is_cuda_build():
         pytest.skip("real GPUs do not report races")

@@ -31,20 +31,12 @@ FAILURES = {
     "uneven-collectives": "rank 0 has ended training, but rank 1 waits for it",
     "early-load": "wrap the optimizer first, and load the state into the wrapper",
 }
-IN_CI = (
-    "metrics_of_different_lines_are_rejected",
-    "only_the_gathering_rank_replaces_a_checkpoint",
-    "a_summed_loss_is_reported",
-    "lone-save",
-)
 
 BLOCKED_IN_GLOO = ("lone-save", "uneven-collectives")
 """Failures after which Gloo raises an exception of its own on the other ranks."""
 
 
-@pytest.mark.parametrize(
-    ("ranks", "check"), check_cases(3, [*CHECKS, *FAILURES], IN_CI)
-)
+@pytest.mark.parametrize(("ranks", "check"), check_cases(3, [*CHECKS, *FAILURES]))
 def test_mistakes(job, ranks, check):
     if check in CHECKS:
         job(ranks, "loop_mistakes").check(check)

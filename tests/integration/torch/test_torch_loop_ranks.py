@@ -111,10 +111,8 @@ FAILURES = {
 }
 
 IN_CI = (
-    PASTE,
     "equals_ddp",
     "equals_study",
-    "draining_loses_no_gradient",
     "server_follows_the_scheduler",
     "colocated_adamw_equals_one_process",
     "plug_in_runs",
@@ -123,7 +121,6 @@ IN_CI = (
     "rejects_misuse",
     "states_resume_with_or_without_overlap",
     "buffers_follow_the_chosen_rule",
-    "metrics_and_decisions_are_shared",
     "released_states_resume",
     "uneven",
 )
@@ -141,7 +138,6 @@ CASES = [
             *PROPERTIES,
             "exception",
         ],
-        ci=["exception"],
     ),
     *check_cases(4, [*NUMBERS, "uneven-pair"]),
 ]

@@ -43,12 +43,11 @@ FAILURES = {
     "evaluate_on_one_rank": "rank 0 began a forward pass without gradients, but rank 1",
     "overwrite_a_loaded_replica": "load the checkpoint before the block",
 }
-IN_CI = ("sharded_allreduce_equals_hsdp",)
 
 
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    check_cases(4, [*CORE, *FEATURES, *ALGORITHMS, *FAILURES], IN_CI),
+    check_cases(4, [*CORE, *FEATURES, *ALGORITHMS, *FAILURES]),
 )
 def test_two_workers_of_two_shards(job, ranks, check):
     if check not in FAILURES:

@@ -142,7 +142,6 @@ def test_an_exception_after_a_signal_keeps_the_state(tmp_path):
         ("train", False, "reached step 9 .* from step 0"),
     ],
 )
-@pytest.mark.ci
 def test_a_restart_without_a_state_names_the_lost_steps(tmp_path, phase, saves, lost):
     attempts = ([0], (0, 0, 2, phase, "SIGKILL")), ([0], None)
     assert re.search(lost, run_job(tmp_path, *attempts, saves=saves))

@@ -242,14 +242,12 @@ def confirm_only_whole_benchmarks(monkeypatch):
     monkeypatch.setattr(confirmation, "plan_confirmations", plan_if_whole)
 
 
-@pytest.mark.ci
 def test_the_remedies_for_a_slow_host_have_their_derived_rates(simulate):
     standing = check_advice(simulate, Cluster(3, 100, slow={1: 2.0}))
     (baseline,) = (entry for entry in standing.ranked if entry.row == "allreduce")
     assert (baseline.form.kind, baseline.is_derived) == (BALANCED, False)
 
 
-@pytest.mark.ci
 @pytest.mark.parametrize(
     ("gbit", "per_node"), [(3, 1), (100, 1), (3, 2)], ids=["slow", "fast", "groups"]
 )
