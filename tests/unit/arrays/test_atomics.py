@@ -1,5 +1,8 @@
 """The C extension's atomic operations on control words."""
 
+import sys
+import threading
+
 import numpy as np
 import pytest
 
@@ -57,3 +60,27 @@ def test_await_reports_whether_the_minimum_is_reached(nanoseconds: int) -> None:
     words = np.array([0, 5], np.int64).data
     assert host_kernels.atomic_await(words, 1, 5, nanoseconds)
     assert not host_kernels.atomic_await(words, 1, 6, nanoseconds)
+
+
+needs_futexes = pytest.mark.skipif(sys.platform != "linux", reason="no futexes")
+
+
+@needs_futexes
+def test_sleep_reports_whether_the_minimum_is_reached() -> None:
+    words = np.array([0, 5], np.int64).data
+    assert host_kernels.atomic_sleep(words, 1, 5, 1_000) is True
+    assert host_kernels.atomic_sleep(words, 1, 6, 1_000) is False
+
+
+@needs_futexes
+def test_wake_ends_a_sleep() -> None:
+    words, hour = np.zeros(2, np.int64).data, 3600 * 10**9
+    sleeper = threading.Thread(
+        target=host_kernels.atomic_sleep, args=(words, 1, 1, hour), daemon=True
+    )
+    sleeper.start()
+    sleeper.join(0.05)  # time to fall asleep; the test also passes without it
+    host_kernels.atomic_add(words, 1, 1)
+    host_kernels.atomic_wake(words, 1)
+    sleeper.join(60)
+    assert not sleeper.is_alive()
