@@ -26,7 +26,6 @@ QUICK = (
     "algorithms/test_contracts.py",
     "algorithms/test_dasgd.py",
     "algorithms/test_end_to_end.py",
-    "algorithms/test_equal_trainings.py",
     "algorithms/test_odsgd.py",
     "algorithms/test_sgp.py",
     "integration/cli/test_run.py",
@@ -83,6 +82,7 @@ SWEEP_COMMANDS = (
 SWEEP_UNITS = (
     *QUICK,
     "algorithms/test_damaged_transfers.py",
+    "algorithms/test_equal_trainings.py",
     "unit/config",
     "unit/study/pilot",
     "unit/study/stacked",

@@ -42,6 +42,8 @@ def test_a_pair_that_the_first_seed_did_not_choose_is_not_confirmed():
     assert not verdict.lead.significant
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_equal_rows_are_confirmed_in_one_of_the_64_equally_likely_outcomes():
     outcomes = product([1.0, 4.0], repeat=NEW_SEEDS)
     leads = [confirm(times, [2.0] * NEW_SEEDS).lead for times in outcomes]

@@ -65,6 +65,8 @@ def by_kind(study):
 
 
 @pytest.mark.usefixtures("limits")
+@pytest.mark.slow
+@pytest.mark.ci
 def test_every_cell_keeps_the_momentum_and_the_ratio_of_the_digits():
     def list_cells(study):
         trials = networks.with_simulated_network(study).trials
@@ -114,6 +116,8 @@ def test_a_faster_rate_is_taken_up_to_the_checked_size_unless_a_seed_misses(
 
 
 @pytest.mark.usefixtures("limits")
+@pytest.mark.slow
+@pytest.mark.ci
 def test_forms_follow_the_samples_of_the_pilot_and_not_of_the_digits(monkeypatch):
     def search(*_, **__):  # a larger batch saves no step
         rows = {n: derived_rows.find_shipped_baseline(n) for n in (8, 16, 32, 64)}
@@ -158,6 +162,8 @@ def test_a_rate_below_one_that_diverges_is_checked_on_more_seeds(monkeypatch):
     assert trial.optimizer.lr == pytest.approx(derived / 2, 0.01)
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_a_wider_study_keeps_the_earlier_trials(limits):
     limits["sgp"] = 0.02
     narrow = calibrated(OWN, *SMALL, "algorithm.kind=sgp")
@@ -208,6 +214,8 @@ def test_the_momentum_of_a_written_rate_is_announced(monkeypatch):
         ["algorithm.optimizer.lr=0.4"],
     ],
 )
+@pytest.mark.slow
+@pytest.mark.ci
 def test_a_written_rate_keeps_the_target_of_an_earlier_pilot(written, monkeypatch):
     def choose(*_, has_target, **__):
         return rules.Choice(0.1, None if has_target else 0.9)
