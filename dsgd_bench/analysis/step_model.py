@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.exchanges.collective.batch_shares import MIN_GAIN, divide_batch
 from dsgd_bench.slowdowns.kinds import kind_of
-from dsgd_bench.spec.trial import SlowdownSpec
+from dsgd_bench.spec.trial import FORWARD_FRACTION, SlowdownSpec
 
 Floats = NDArray[np.float64]
 
@@ -41,7 +41,7 @@ ODD_WORKER_WAIT, ODD_WORKER_HIDDEN = 1.4, 1.6
 """Transfers for which one of an odd number of workers waits for a shared averaging, and
 the length of gradients that hides this. Both fit simulations of 3 and 5 workers."""
 
-BACKWARD_SHARE = 2 / 3
+BACKWARD_SHARE = 1 - FORWARD_FRACTION
 """Share of a gradient's time during which buckets are all-reduced."""
 
 

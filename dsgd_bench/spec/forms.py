@@ -26,7 +26,8 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     accumulation : tuple of int
         The accumulations that every algorithm tries with large messages, and that
         all-reduce tries with random delays or, if it is balanced, a straggler. A list
-        that reaches 8 is doubled further while a slow link outlasts the gradients.
+        that reaches 8 is doubled further while a slow link outlasts the gradients,
+        and with ``--critical-batch`` up to 32 or a quarter of that batch.
     large_model : bool
         Whether the problem's own messages count as large, as those of
         ``compute.parameters`` do. The algorithms then overlap and send 16 bits.

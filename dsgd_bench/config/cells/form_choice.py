@@ -20,7 +20,7 @@ from dsgd_bench.config.cells.protocols import Protocol, Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec.own_batch import ACCUMULATION
-from dsgd_bench.spec.trial import BudgetSpec, Trial
+from dsgd_bench.spec.trial import FORWARD_FRACTION, BudgetSpec, Trial
 
 SAMPLES_EXPONENT = 0.3
 """Without a search, k times the batch is assumed to need k to this power in samples."""
@@ -145,7 +145,10 @@ def _predict_cost(
     if not trial.compute.parameters:
         step = predict_balanced_step(trial)
     elif "buckets" in trial.algorithm.settings:  # only the last gradient overlaps
-        step = count - 1 + max(1, transfer + 1 / forms.BUCKETS)
+        # The choices of version 2 are frozen, and let the forward pass overlap too.
+        forward = FORWARD_FRACTION * (trial.protocol == protocols.DILUTED.version)
+        first_bucket = forward + (1 - forward) / forms.BUCKETS
+        step = count - 1 + max(1, transfer + first_bucket)
     elif facts.overlapped_form_of or facts.loses_messages:
         step = max(count, transfer)
     else:

@@ -22,6 +22,7 @@ from dsgd_bench.config import batch_scaling, naming, sweep
 from dsgd_bench.config.cells import protocols, search_fit
 from dsgd_bench.config.plugin_facts import find_sibling
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.problems.diluted_digits import RANK_BATCH
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec import communication, schema
 from dsgd_bench.spec.forms import FormsSpec
@@ -38,7 +39,12 @@ MIN_LOADED_RATIO = 0.25
 
 MIN_DOUBLED_ACCUMULATION, MAX_STEP_BATCHES = 8, 128
 """A list of accumulations that ends earlier is a limit, and is not doubled. Doubling
-stops at 128 batches per step of all ranks, from which our searches save no steps."""
+stops at 128 batches per step of all ranks, from which our searches save no steps, or at
+twice the critical batch of the diluted digits."""
+
+CHEAP_CRITICAL_SHARE, MAX_CHEAP_ACCUMULATION = 0.25, 32
+"""Up to this share of the critical batch, a larger step costs hardly any samples. More
+than 32 gradients would make the probes long, and hardly smooth the delays further."""
 
 FORM_SETTINGS = ("buckets", communication.KEY)
 """The settings that a form chooses if they are unwritten, besides the accumulation."""
@@ -83,6 +89,8 @@ def list_forms(
         return [FormTable(algorithm)]
     is_written = ACCUMULATION in algorithm or "accumulation" in table.get("compute", {})
     counts: Sequence[int] = (1,) if is_written else options.accumulation
+    if plain.protocol == protocols.DILUTED.version:
+        counts = _double_while_cheap(counts, plain)
     has_large_messages = is_large(plain, options)
     narrow = _overlap_and_halve(algorithm, plain, options)
     first = narrow if has_large_messages else algorithm
@@ -128,6 +136,22 @@ def _has_large_model(plain: Trial, options: FormsSpec) -> bool:
     return bool(options.large_model or options.large_problem or has_wire_bytes)
 
 
+def _double_while_cheap(counts: Sequence[int], plain: Trial) -> Sequence[int]:
+    """Add the accumulations that a model with a large critical batch can afford."""
+    cheap = CHEAP_CRITICAL_SHARE * _count_critical_batches(plain) / plain.ranks
+    doubled, limit = list(counts), min(cheap, MAX_CHEAP_ACCUMULATION)
+    while MIN_DOUBLED_ACCUMULATION <= max(doubled) <= limit / 2:
+        doubled.append(2 * max(doubled))
+    return doubled
+
+
+def _count_critical_batches(trial: Trial) -> float:
+    """Return the batches of all ranks in the critical batch of the diluted digits."""
+    settings = trial.problem.settings
+    ranks: float = settings["critical_batch"] / settings["model_batch"]
+    return ranks * RANK_BATCH / trial.problem.batch
+
+
 def _continue_doubling(counts: Sequence[int], plain: Trial) -> Sequence[int]:
     """Add accumulations until their gradients outlast an all-reduce of 16 bits."""
     ratio = search_fit.find_transfer_ratio(plain, protocols.MODEL_BYTES)
@@ -137,8 +161,10 @@ def _continue_doubling(counts: Sequence[int], plain: Trial) -> Sequence[int]:
     ring_latency = 2 * (plain.ranks - 1) * plain.slowdown.links.seconds
     gradients = ratio / 2 * search_fit.count_transfers(plain)
     gradients += ring_latency / plain.compute.seconds
-    doubled = list(counts)
-    while count < gradients and 2 * count * plain.ranks <= MAX_STEP_BATCHES:
+    doubled, limit = list(counts), float(MAX_STEP_BATCHES)
+    if plain.protocol == protocols.DILUTED.version:
+        limit = max(limit, 2 * _count_critical_batches(plain))
+    while count < gradients and 2 * count * plain.ranks <= limit:
         count *= 2
         doubled.append(count)
     return doubled

@@ -21,10 +21,9 @@ from dsgd_bench.fabric.virtual.fabric import VirtualFabric
 from dsgd_bench.fabric.virtual.group_link import SimulatedGroupLink
 from dsgd_bench.problems.base import Problem, ReadyCallback
 from dsgd_bench.problems.registry import is_separable
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import FORWARD_FRACTION, Trial
 from dsgd_bench.trial.groups.group_buckets import EVERY_PART, GroupLeader, bucket_length
 from dsgd_bench.trial.shared_state import SharedState
-from dsgd_bench.trial.worker import FORWARD_FRACTION
 
 _scratch: WeakKeyDictionary[Problem, Array] = WeakKeyDictionary()
 """A member's gradient. Workers share it, as no virtual time passes while it is used."""

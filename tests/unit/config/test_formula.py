@@ -111,6 +111,42 @@ def test_open_form_gets_the_settings_for_the_measured_links_and_keeps_its_id():
     assert trial_id(trial.with_form(options[1], "bfloat16")) == trial_id(trial)
 
 
+def list_accumulations(study):
+    forms = (x for x in study.trials if x.algorithm.kind.startswith("allreduce"))
+    return sorted({trial.compute.accumulation for trial in forms})
+
+
+@pytest.mark.parametrize(
+    ("ranks", "critical_ranks", "listed", "largest"),
+    [
+        (8, 256, 8, 8),
+        (8, 800, 8, 16),
+        (16, 800, 8, 8),
+        (3, 9000, 8, 32),
+        (8, 800, 4, 4),
+    ],
+)
+def test_accumulation_grows_to_a_quarter_of_the_critical_batch(
+    ranks, critical_ranks, listed, largest
+):
+    changes = f"study.ranks={ranks}", f"forms.accumulation=[1, {listed}]"
+    study = read(*changes, "axes.slowdowns=['delays']", critical_ranks=critical_ranks)
+    assert list_accumulations(study)[-1] == largest
+
+
+def test_all_reduce_accumulates_where_the_backward_pass_cannot_hide_its_messages():
+    """At 10 Gbit/s, its messages take 0.82 gradients."""
+    problem = "kind=diluted-digits", "critical_batch=25600", "model_batch=32"
+    study = loader.read_study("sweep-link-rates", [f"problem.{x}" for x in problem])
+    chosen = {
+        trial.network.inter_node.bandwidth: trial.compute.accumulation
+        for trial in study.trials
+        if trial.algorithm.kind == "allreduce-bucketed"
+    }
+    assert chosen[2.5e9] == 16
+    assert chosen[10e9] >= 4
+
+
 def test_added_algorithm_is_searched_on_its_own_size():
     study = read('benchmark.add=["dpsgd"]', "study.ranks=128", "slowdown.kind=none")
     assert resolve.needs_pilot(study)

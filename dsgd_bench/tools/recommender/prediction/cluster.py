@@ -22,7 +22,12 @@ from dsgd_bench.spec.network import (
     StagingSpec,
     UpdateSpec,
 )
-from dsgd_bench.spec.trial import OptimizerSpec, SlowdownSpec, SlowLinksSpec
+from dsgd_bench.spec.trial import (
+    FORWARD_FRACTION,
+    OptimizerSpec,
+    SlowdownSpec,
+    SlowLinksSpec,
+)
 from dsgd_bench.tools.recommender import condition_studies
 from dsgd_bench.tools.recommender.conditions import (
     Conditions,
@@ -32,7 +37,6 @@ from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout, model_o
 from dsgd_bench.tools.recommender.prediction.run_length import RankBatch, run_length
 from dsgd_bench.tools.recommender.timing import merged_steps
 from dsgd_bench.tools.recommender.timing.merged_steps import SAMPLED_STEPS, Floats
-from dsgd_bench.trial.worker import FORWARD_FRACTION
 
 SIGNIFICANT_BITS = 3
 """Precision of the numbers of workers that are tried: 1 to 8, 10, 12, 14, 16, 20..."""

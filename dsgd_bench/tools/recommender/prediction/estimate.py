@@ -15,6 +15,7 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.fabric.base import GROUP_BUCKETS
 from dsgd_bench.fabric.virtual.ports import per_byte
 from dsgd_bench.spec.machine_profile import bus_factor
+from dsgd_bench.spec.trial import FORWARD_FRACTION
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.layout import WorkerLayout
 from dsgd_bench.tools.recommender.prediction.plan import PlanMethod
@@ -26,7 +27,6 @@ from dsgd_bench.tools.recommender.timing.merged_steps import (
     period_of,
 )
 from dsgd_bench.tools.recommender.timing.timing_run import in_lockstep
-from dsgd_bench.trial.worker import FORWARD_FRACTION
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ from dsgd_bench.problems.base import Problem
 from dsgd_bench.spec.benchmark import rounds_to_settle
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
-from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, Trial
+from dsgd_bench.spec.trial import FORWARD_FRACTION, AlgorithmSpec, SlowdownSpec, Trial
 from dsgd_bench.study.simulation import build_world
 from dsgd_bench.tools.recommender.timing import merged_steps, timing_run
 from dsgd_bench.tools.recommender.timing.compression import Payload, uncompressed
@@ -46,7 +46,6 @@ from dsgd_bench.tools.recommender.timing.timing_run import (
 )
 from dsgd_bench.tools.sample_factors.regime import VARIABLES, Regime, measure_regime
 from dsgd_bench.trace.staleness import staleness
-from dsgd_bench.trial.worker import FORWARD_FRACTION
 
 SIMULATED_STEPS = 384
 """Steps of all workers together at which a timing run aims."""
