@@ -13,6 +13,8 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
+from stacked_times import queue_broadcasts, simplify
+
 from dsgd_bench.config.cells.protocols import FIRST_SEED
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.loader import read_study
@@ -56,7 +58,7 @@ def build_trial(row: str, ranks: int, batches: int) -> Trial:
         *(() if DELAYS[0] in changes else ("slowdown.kind=none",)),
         *changes,
     )
-    return read_study("sweep", overrides).trials[0]
+    return queue_broadcasts(read_study("sweep", overrides).trials[0])
 
 
 def list_neighbors(lr: float, momentum: float) -> list[tuple[float, float]]:
@@ -71,7 +73,7 @@ def check(trial: Trial, seeds: range, *, has_neighbors: bool) -> tuple[float, ..
     """Return the last five columns of a cell."""
     own = trial.optimizer.lr, trial.optimizer.momentum
     settings = [own, *list_neighbors(*own)] if has_neighbors else [own]
-    outcomes = compare(partial(train, trial), settings, seeds, hold=1.3)
+    outcomes = compare(partial(train, simplify(trial)), settings, seeds, hold=1.3)
     formula, best = outcomes[0], min(outcomes, key=lambda outcome: outcome.median)
     misses = formula.crossings.count(float("inf"))
     values = formula.median, misses, formula.median / best.median

@@ -22,15 +22,8 @@ from pathlib import Path
 
 import numpy as np
 from result_files import markdown, read_rows
-from sweep_checks import (
-    CHECKING_SEEDS,
-    DELAYS,
-    LARGE,
-    Simulations,
-    is_all_reduce,
-    name_condition,
-    simplify,
-)
+from stacked_times import Simulations, is_all_reduce, simplify
+from sweep_checks import CHECKING_SEEDS, DELAYS, LARGE, name_condition
 from sweep_results import Record, write_records
 
 from dsgd_bench.algorithms import ALGORITHMS

@@ -3,18 +3,19 @@
     python results/programs/sweep_checks.py FOLDER
 
 It measures the spread between seeds in every cell, the leads in `VARIANTS` of the
-sweep, and other settings of all-reduce. A time is the epochs to the target, from
-stacked runs, times the seconds per epoch of a short simulation of the trial itself.
-FOLDER keeps both, so the program resumes.
+sweep, and two challengers of every algorithm. FOLDER keeps the simulations of
+`stacked_times`, so the program resumes.
+
+The first challenger is the best of 60 combinations of schedule, momentum and rate on
+three seeds. The second one may also take 0.5 or 1.5 times the micro-batch, which
+changes how many independent delays a step averages. Both then run on 20 other seeds.
 """
 
 import argparse
 import csv
-import json
 import math
-import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -22,35 +23,27 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 from result_files import DATA, Row, markdown, read_rows
+from stacked_times import Simulations, is_all_reduce
 
-from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.arrays import Array
 from dsgd_bench.config import naming, networks, read_study
-from dsgd_bench.config.cells import protocols
-from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
     BudgetSpec,
-    ComputeSpec,
-    MeasureSpec,
     ScheduleSpec,
     ShardsSpec,
-    SlowdownSpec,
     Trial,
 )
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
-from dsgd_bench.study.simulation import simulate_search_run
 from dsgd_bench.study.stacked.problem import RunSettings
-from dsgd_bench.study.stacked.runs import train
-from dsgd_bench.trace import merging
 
 FILE = "reference/sweep-checks.csv"
 CHOOSING_SEEDS, CHECKING_SEEDS = range(500, 503), range(1000, 1020)
-TIMED_STEPS = 60
 
 DELAYS, LARGE = "random delays", "large messages"
-SHIPPED, CHALLENGER = "the sweep", "challenger"
+SHIPPED = "the sweep"
+
+CHALLENGERS = {"other settings": (1,), "and micro-batch": (0.5, 1, 1.5)}
+"""The multiples of the shipped micro-batch from which each challenger chooses."""
 
 VARIANTS = {
     SHIPPED: [],
@@ -76,64 +69,28 @@ SCHEDULES = (
 """The challengers' schedules, each with its multiple of the shipped budget."""
 
 
-class Simulations:
-    """Times to target, whose simulations are stored in a folder."""
-
-    def __init__(self, folder: Path) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self._folder = folder
-
-    def store(self, name: str, compute: Callable[[], Any]) -> Any:
-        """Return a result, which is computed only once."""
-        path = self._folder / f"{name}.json"
-        if not path.exists():
-            path.write_text(json.dumps(compute()))
-        return json.loads(path.read_text())
-
-    def time_runs(self, trial: Trial, runs: Sequence[RunSettings]) -> Array:
-        """Return the seconds of each run."""
-        plain = simplify(trial)
-        name = f"epochs-{trial_id(plain)}-{zlib.crc32(repr(runs).encode())}"
-        epochs = self.store(name, lambda: count_epochs(plain, runs))
-        seconds: Array = np.multiply(epochs, self.time_epoch(trial))
-        return seconds
-
-    def time_epoch(self, trial: Trial) -> float:
-        """Return the seconds of an epoch."""
-        problem = problems.make_for(trial)
-        timing = trial.algorithm, trial.compute, trial.slowdown, trial.problem.batch
-        size = trial.compute.parameters or problem.dimension
-        name = f"pace-{size}-{zlib.crc32(repr(timing).encode())}"
-        return problem.samples * float(self.store(name, lambda: time_sample(trial)))
-
-    def measure(self, variant: str, trial: Trial) -> dict[str, Any]:
-        """Return the row of the data file for a trial, on the `CHECKING_SEEDS`."""
-        optimizer, schedule = trial.optimizer, trial.optimizer.schedule
-        runs = [
-            RunSettings(optimizer.lr, optimizer.momentum, seed)
-            for seed in CHECKING_SEEDS
-        ]
-        seconds = self.time_runs(trial, runs)
-        reached = np.log(seconds[np.isfinite(seconds)])
-        row = {
-            "variant": variant,
-            "condition": name_condition(trial),
-            "kind": trial.algorithm.kind,
-            "batch": trial.mean_step_batch,
-            "lr": optimizer.lr,
-            "momentum": optimizer.momentum,
-            "schedule": f"{schedule.kind} {schedule.warmup_fraction}",
-            "seconds": round(float(np.median(seconds)), 3),
-            "spread": round(float(reached.std(ddof=1)), 3) if reached.size > 2 else "",
-            "missed": len(runs) - reached.size,
-        }
-        print(*row.values(), flush=True)
-        return row
-
-
-def is_all_reduce(kind: str) -> bool:
-    """Return whether an algorithm is a form of all-reduce."""
-    return kind.startswith("allreduce")
+def measure(variant: str, trial: Trial, simulations: Simulations) -> dict[str, Any]:
+    """Return the row of the data file for a trial, on the `CHECKING_SEEDS`."""
+    optimizer, schedule = trial.optimizer, trial.optimizer.schedule
+    runs = [
+        RunSettings(optimizer.lr, optimizer.momentum, seed) for seed in CHECKING_SEEDS
+    ]
+    seconds = simulations.time_runs(trial, runs)
+    reached = np.log(seconds[np.isfinite(seconds)])
+    row = {
+        "variant": variant,
+        "condition": name_condition(trial),
+        "kind": trial.algorithm.kind,
+        "batch": trial.mean_step_batch,
+        "lr": optimizer.lr,
+        "momentum": optimizer.momentum,
+        "schedule": f"{schedule.kind} {schedule.warmup_fraction}",
+        "seconds": round(float(np.median(seconds)), 3),
+        "spread": round(float(reached.std(ddof=1)), 3) if reached.size > 2 else "",
+        "missed": len(runs) - reached.size,
+    }
+    print(*row.values(), flush=True)
+    return row
 
 
 def name_condition(trial: Trial) -> str:
@@ -142,51 +99,6 @@ def name_condition(trial: Trial) -> str:
         return LARGE
     is_random = trial.slowdown.kind == "heavy-tailed"
     return DELAYS if is_random else naming.slowdown_label(trial)
-
-
-def simplify(trial: Trial) -> Trial:
-    """Return a trial that can be stacked, and needs as many epochs."""
-    kind, ranks, batch = trial.algorithm.kind, trial.ranks, trial.step_batch
-    if is_all_reduce(kind):
-        kind = "allreduce"
-        if trial.problem.shards == ShardsSpec():
-            ranks, batch = 1, round(ranks * trial.mean_step_batch)
-    facts, slowdown = ALGORITHMS[kind], trial.slowdown
-    settings = {key: trial.algorithm.settings[key] for key in facts.settings}
-    seconds = trial.compute.seconds * trial.compute.accumulation
-    nbytes = 2 * trial.compute.parameters
-    if facts.synchronous:
-        slowdown, seconds, nbytes = SlowdownSpec(), 1.0, protocols.MODEL_BYTES
-    return replace(
-        trial,
-        ranks=ranks,
-        algorithm=AlgorithmSpec(kind, settings, facts.rule),
-        problem=replace(trial.problem, batch=batch),
-        compute=ComputeSpec("emulated", seconds),
-        slowdown=slowdown,
-        network=replace(trial.network, wire_bytes=nbytes) if trial.network else None,
-    )
-
-
-def count_epochs(trial: Trial, runs: Sequence[RunSettings]) -> list[float]:
-    """Return the epochs to the target of each run."""
-    if len(runs) > 1 and trial.problem.kind == "torch":  # each may end at its crossing
-        return [count_epochs(trial, [run])[0] for run in runs]
-    curves = train(trial, runs, find_end=lambda done: max(c.crossing for c in done))
-    return [curve.crossing for curve in curves]
-
-
-def time_sample(trial: Trial) -> float:
-    """Return the seconds per sample in the last two thirds of a short run."""
-    steps = TIMED_STEPS * (4 if trial.slowdown.kind == "heavy-tailed" else 1)
-    budget = BudgetSpec(samples=steps * trial.ranks * trial.step_batch)
-    short = replace(trial, budget=budget, measure=MeasureSpec())
-    variables = merging.assemble(simulate_search_run(short, math.inf))
-    samples_per_second = 0.0
-    for durations in variables["duration"]:
-        taken = durations[np.isfinite(durations)]
-        samples_per_second += trial.mean_step_batch / taken[len(taken) // 3 :].mean()
-    return 1 / float(samples_per_second)
 
 
 def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
@@ -213,11 +125,13 @@ def scale_budget(trial: Trial, factor: float) -> Trial:
     return replace(trial, budget=BudgetSpec(epochs=factor * (trial.budget.epochs or 0)))
 
 
-def challenge(trial: Trial, simulations: Simulations) -> Trial:
-    """Return all-reduce with the best other batch, schedule, momentum and rate."""
+def challenge(
+    trial: Trial, growths: Sequence[float], simulations: Simulations
+) -> Trial:
+    """Return a trial with the best micro-batch, schedule, momentum and rate."""
     effective_rate = trial.optimizer.lr / (1 - trial.optimizer.momentum)
     tried = []
-    for growth, (schedule, length) in product((0.5, 1, 1.5), SCHEDULES):
+    for growth, (schedule, length) in product(growths, SCHEDULES):
         rival = replace(
             scale_budget(trial, length * max(1, growth) ** 0.5),
             problem=replace(trial.problem, batch=round(growth * trial.problem.batch)),
@@ -265,22 +179,26 @@ def sweep_leads() -> str:
 
 
 def sweep_challengers() -> str:
-    """Return the times of the best all-reduce, and of its best challenger."""
+    """Return the time of each algorithm's best form, and its challengers' gains."""
+    fastest: dict[tuple[str, str], dict[str, float]] = defaultdict(dict)
+    for row in read_rows(FILE):
+        times = fastest[row["condition"], row["kind"]]
+        seconds = min(float(row["seconds"]), times.get(row["variant"], math.inf))
+        times[row["variant"]] = seconds
     lines = []
-    for condition in (DELAYS, LARGE):
-        shipped_seconds, challenger_seconds = (
-            float(find_fastest(variant, condition, all_reduce=True)["seconds"])
-            for variant in (SHIPPED, CHALLENGER)
-        )
-        lines.append(
-            [
-                condition,
-                f"{shipped_seconds:.2f} s",
-                f"{challenger_seconds:.2f} s",
-                f"{shipped_seconds / challenger_seconds:.2f}",
-            ]
-        )
-    return markdown(["all-reduce with", "shipped", CHALLENGER, "gain"], lines)
+    for (condition, kind), times in sorted(fastest.items(), key=_order_rows):
+        if times.keys() >= CHALLENGERS.keys():
+            gains = (f"{times[SHIPPED] / times[name]:.2f}" for name in CHALLENGERS)
+            name = ALGORITHMS[kind].display_name
+            lines.append([condition, name, f"{times[SHIPPED]:.2f} s", *gains])
+    first, second = CHALLENGERS
+    header = "condition", "algorithm", "shipped", f"gain with {first}", second
+    return markdown(header, lines)
+
+
+def _order_rows(item: tuple[tuple[str, str], object]) -> tuple[bool, bool, str]:
+    (condition, kind), _ = item
+    return condition != DELAYS, not is_all_reduce(kind), kind
 
 
 def dasgd_challenger() -> str:
@@ -316,15 +234,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("folder", type=Path)
     folder = parser.parse_args().folder
-    simulations, rows, baselines = Simulations(folder), [], defaultdict(list)
+    simulations, rows, forms = Simulations(folder), [], defaultdict(list)
     for variant in VARIANTS:
         for trial in sorted(list_trials(variant, folder), key=name_condition):
-            rows.append(simulations.measure(variant, trial))
-            if variant == SHIPPED and is_all_reduce(trial.algorithm.kind):
-                baselines[name_condition(trial)].append((rows[-1]["seconds"], trial))
-    for condition in (DELAYS, LARGE):
-        _, best = min(baselines[condition], key=lambda entry: entry[0])
-        rows.append(simulations.measure(CHALLENGER, challenge(best, simulations)))
+            rows.append(measure(variant, trial, simulations))
+            condition = name_condition(trial)
+            if variant == SHIPPED and condition in (DELAYS, LARGE):
+                timed = rows[-1]["seconds"], trial
+                forms[condition, trial.algorithm.kind].append(timed)
+    for timed_forms, (name, growths) in product(forms.values(), CHALLENGERS.items()):
+        _, best = min(timed_forms, key=lambda entry: entry[0])
+        rows.append(measure(name, challenge(best, growths, simulations), simulations))
     with (DATA / FILE).open("w", encoding="utf-8") as file:
         writer = csv.DictWriter(file, rows[0], lineterminator="\n")
         writer.writeheader()

@@ -1,113 +1,146 @@
 """The figure of the simulated time to target against the number of ranks.
 
-    python results/programs/sweep_scaling.py WORK [--nodes 2 4] [--repeats 1]
+    python results/programs/sweep_scaling.py FOLDER [--nodes 2 4]
 
-simulates the sweep with ResNet-50's size and gradient time and a critical batch of
-25,600, at each size and link rate. It resumes from WORK, and writes the data file and
-the figure there.
+The sweep has ResNet-50's size and gradient time, and a critical batch of 25,600 at 32
+per rank. Its probes choose each row's form, which then gets the median of three seeds
+from `stacked_times`. FOLDER keeps the simulations, so the program resumes.
 """
 
 import argparse
 import csv
-import subprocess
-import sys
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterator
+from functools import partial
 from itertools import product
 from pathlib import Path
-from typing import NamedTuple
 
-from dsgd_bench.cli.exit_codes import TARGET_MISSED
+import numpy as np
+from msgspec.structs import replace
+from result_files import DATA, FIGURES, Row, read_rows
+from stacked_times import Simulations, queue_broadcasts
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import read_study
+from dsgd_bench.config.cells.protocols import FIRST_SEED
 from dsgd_bench.report.figures import drawing, output_file, style
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.form_probes import choose_forms
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.simulation import simulate_study
+from dsgd_bench.study.stacked.problem import RunSettings
 
-NODES, RANKS_PER_NODE, GIGABITS, REPEATS = (2, 4, 8, 16, 32, 64), 4, (100, 10), 3
+FILE = "reference/sweep-scaling.csv"
+NODES, RANKS_PER_NODE, GIGABITS = (2, 4, 8, 16, 32, 64), 4, (100, 10)
+SEEDS = range(FIRST_SEED, FIRST_SEED + 3)
 
-MODEL = (
-    "--parameters=25.6M",
-    "--gradient-time=87ms",
-    "--critical-batch=25600",
-    "--batch=32",
+CHANGES = (
+    *("compute.parameters=25600000", "compute.seconds=0.087"),
+    "problem.kind=diluted-digits",
+    *("problem.critical_batch=25600", "problem.model_batch=32"),
+    *("network.preset=infiniband-100", f"network.ranks_per_node={RANKS_PER_NODE}"),
+    *("axes.slowdowns=['none','delays']", "forms.probe=true"),
 )
 
-
-class Point(NamedTuple):
-    """A cell of the answer's table; `seconds` is empty if it missed the target."""
-
-    gigabits: int
-    condition: str
-    ranks: int
-    row: str
-    form: str
-    seconds: str
-    epochs: str
+ROWS = {
+    "allreduce": "best all-reduce",
+    "allreduce-bucketed": "best all-reduce",
+    "adpsgd-shared": "AD-PSGD (shared)",
+    "dasgd": "DASGD",
+    "osgp": "SGP (overlapped)",
+    "odsgd-colocated": "OD-SGD (colocated)",
+}
+"""The line of each algorithm that the sweep runs with large messages."""
 
 
-def simulate(
-    gigabits: int, nodes: int, folder: Path, options: Sequence[str]
-) -> Iterator[Point]:
-    """Yield the cells of one size, which runs alone so that it has random delays."""
-    command = sys.executable, "-m", "dsgd_bench", "simulate", "sweep", *MODEL
+def list_trials(gigabits: int, nodes: int, folder: Path) -> Iterator[Trial]:
+    """Yield the forms that the sweep's probes choose on one cluster."""
     cluster = (
-        "--set=network.preset=infiniband-100",
-        f"--set=study.ranks={nodes * RANKS_PER_NODE}",
-        f"--set=network.ranks_per_node={RANKS_PER_NODE}",
-        f"--set=network.inter_node.bandwidth={gigabits}e9",
+        f"study.ranks={nodes * RANKS_PER_NODE}",
+        f"network.inter_node.bandwidth={gigabits}e9",
     )
-    grid = "--slowdowns=none,delays", "--probe-forms", f"--results={folder}"
-    process = subprocess.run([*command, *cluster, *grid, *options], check=False)
-    if process.returncode != TARGET_MISSED:
-        process.check_returncode()
-    with (folder / "sweep/summary.csv").open(encoding="utf-8") as file:
-        for line in csv.DictReader(file):
-            if line["printed"] == "True" and line["algorithm"] != "independent":
-                yield Point(
-                    gigabits,
-                    line["condition"],
-                    int(line["ranks"]),
-                    line["row"],
-                    line["algorithm"],
-                    line["sustained_time_to_target [s]"].removeprefix("inf"),
-                    line["epochs_to_target [1]"],
-                )
+    study = read_study("sweep", (*CHANGES, *cluster))
+    study, failures = choose_forms(
+        replace(study, trials=tuple(map(queue_broadcasts, study.trials))),
+        Machine(),
+        folder / f"{gigabits}-{nodes}",
+        partial(simulate_study, display=SilentDisplay()),
+    )
+    if failures:
+        raise SystemExit("\n".join(failures.values()))
+    return (x for x in study.trials if not ALGORITHMS[x.algorithm.kind].control)
 
 
-def draw(points: Sequence[Point], path: Path) -> None:
-    """Draw one panel per link rate and condition, with a line for each row."""
-    lines: dict[str, dict[str, list[Point]]] = {}
-    for point in points:
-        title = f"{point.gigabits} Gbit/s, {point.condition}"
-        lines.setdefault(title, {}).setdefault(point.row, []).append(point)
-    sizes = sorted({point.ranks for point in points})
+def measure(gigabits: int, trial: Trial, simulations: Simulations) -> dict[str, object]:
+    """Return a trial's row of the data file; a missed target takes infinitely long."""
+    lr, momentum = trial.optimizer.lr, trial.optimizer.momentum
+    epochs = simulations.count_epochs(
+        trial, [RunSettings(lr, momentum, seed) for seed in SEEDS]
+    )
+    median = float(np.median(epochs))
+    seconds = median * simulations.time_epoch(trial) if median < math.inf else median
+    is_delayed = trial.slowdown.kind == "heavy-tailed"
+    row = {
+        "gigabits": gigabits,
+        "condition": "random delays" if is_delayed else "no slowdown",
+        "ranks": trial.ranks,
+        "kind": trial.algorithm.kind,
+        "accumulation": trial.compute.accumulation,
+        "bits": 16 if communication.sixteen_bit_dtype(trial.algorithm.settings) else 32,
+        "epochs": round(median, 3),
+        "seconds": round(seconds, 2),
+    }
+    print(*row.values(), flush=True)
+    return row
+
+
+def find_fastest(rows: list[Row]) -> dict[str, dict[str, dict[int, float]]]:
+    """Return the seconds of the fastest form, by panel, line and number of ranks."""
+    panels: dict[str, dict[str, dict[int, float]]] = {}
+    for row in rows:
+        title = f"{row['gigabits']} Gbit/s, {row['condition']}"
+        lines = panels.setdefault(title, {name: {} for name in ROWS.values()})
+        line, ranks = lines[ROWS[row["kind"]]], int(row["ranks"])
+        line[ranks] = min(float(row["seconds"]), line.get(ranks, math.inf))
+    return panels
+
+
+def draw() -> None:
+    """Draw one panel per link rate and condition; a miss leaves a gap in its line."""
+    panels = find_fastest(read_rows(FILE))
     with style.figure_style():
-        figure, panels = drawing.create_panels(list(lines), 2, sharey=True)
-        styles = style.assign_styles([point.row for point in points])
-        for axes, rows in zip(panels, lines.values(), strict=True):
-            for row, own in rows.items():
-                color, marker, dash = styles[row]
-                ranks = [point.ranks for point in own]
-                seconds = [float(point.seconds or "nan") for point in own]
-                axes.plot(ranks, seconds, c=color, marker=marker, ls=dash, label=row)
+        figure, grid = drawing.create_panels(list(panels), 2, sharey=True)
+        styles = style.assign_styles(list(ROWS.values()))
+        for axes, lines in zip(grid, panels.values(), strict=True):
+            for name, line in lines.items():
+                color, marker, dash = styles[name]
+                axes.plot(
+                    line, line.values(), c=color, marker=marker, ls=dash, label=name
+                )
         drawing.label_log_panels(figure, "ranks", "simulated time to target [s]")
-        for axes in panels:
-            axes.set_xticks(sizes, map(str, sizes))
-        output_file.save(figure, path)
+        for axes in grid:
+            axes.set_xticks([nodes * RANKS_PER_NODE for nodes in NODES])
+        output_file.save(figure, FIGURES / "sweep-scaling.png")
 
 
 def main() -> None:
-    """Simulate every size at every rate; write the data file and the figure."""
+    """Simulate every size at every rate, and write the data file."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("work", type=Path)
+    parser.add_argument("folder", type=Path)
     parser.add_argument("--nodes", type=int, nargs="+", default=NODES)
-    parser.add_argument("--repeats", type=int, default=REPEATS)
-    arguments, options = parser.parse_known_args()  # the others are for `simulate`
-    options.append(f"--set=study.repeats={arguments.repeats}")
-    points: list[Point] = []
-    for nodes, gigabits in product(arguments.nodes, GIGABITS):
-        folder = arguments.work / f"{gigabits}-{nodes}"
-        points += simulate(gigabits, nodes, folder, options)
-    path = arguments.work / "sweep-scaling.csv"
-    with path.open("w", encoding="utf-8", newline="") as file:
-        csv.writer(file, lineterminator="\n").writerows([Point._fields, *points])
-    draw(points, path.with_suffix(".png"))
+    arguments = parser.parse_args()
+    simulations = Simulations(arguments.folder)
+    rows = [
+        measure(gigabits, trial, simulations)
+        for nodes, gigabits in product(arguments.nodes, GIGABITS)
+        for trial in list_trials(gigabits, nodes, arguments.folder)
+    ]
+    with (DATA / FILE).open("w", encoding="utf-8") as file:
+        writer = csv.DictWriter(file, rows[0], lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(rows)
 
 
 if __name__ == "__main__":
