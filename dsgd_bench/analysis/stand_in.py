@@ -3,9 +3,10 @@
 The functions take a trial's settings by their dotted keys.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from dsgd_bench.analysis.labels import PARAMETERS_KEY
 from dsgd_bench.config.cells.protocols import CURRENT, DILUTED
 from dsgd_bench.io.phrases import join_names
 
@@ -35,17 +36,29 @@ def describe_limit(settings: Settings, ranks: int) -> str:
     )
 
 
-def describe_dilution(trials: Iterable[Settings]) -> str:
-    """Return the critical batches of the diluted digits, and what carries over."""
+def name_critical_batches(trials: Iterable[Settings]) -> str:
+    """Return "a critical batch of 800 at 8 per rank (100 ranks)", or ``""``."""
     batches = {
         (settings["problem.critical_batch"], settings["problem.model_batch"])
         for settings in filter(is_diluted, trials)
     }
-    if not batches:
+    named = [
+        f"{critical:,} at {own:,} per rank ({round(critical / own):,} ranks)"
+        for critical, own in sorted(batches)
+    ]
+    return f"a critical batch of {join_names(named, 'or')}" if named else ""
+
+
+def describe_dilution(trials: Sequence[Settings]) -> str:
+    """Return the critical batches of the diluted digits, and what carries over."""
+    if not (batches := name_critical_batches(trials)):
         return ""
-    named = [f"{critical:,} at {own:,} per rank" for critical, own in sorted(batches)]
-    return (
-        f"Digits stand in for a critical batch of {join_names(named, 'or')}. The"
-        " throughput belongs to the cluster, whereas another model's samples can differ"
-        " by a factor of about 1.3, and by more with Adam; --workload trains yours."
+    text = (
+        f"Digits stand in for {batches}, so only the ratios of the times apply to your"
+        " model. The throughput belongs to the cluster, whereas another model's samples"
+        " can differ by a factor of about 1.3, and by more with Adam; --workload trains"
+        " yours."
     )
+    if not all(x.get(PARAMETERS_KEY) for x in filter(is_diluted, trials)):
+        text += " Give its size with --parameters and --gradient-time."
+    return text

@@ -8,8 +8,25 @@ from dsgd_bench.errors import ConfigError
 
 KIND = "diluted-digits"
 
-SHARED_KEYS = {"batch", "dtype", "shards", "recorded"}
-"""The keys of [problem] that the diluted digits accept too."""
+SHARED_KEYS = {"batch", "dtype", "shards", "recorded", "critical_batch", "model_batch"}
+"""The keys of [problem] that the diluted digits accept."""
+
+
+def imply_flag(arguments: argparse.Namespace, tables: dict[str, Any]) -> set[str]:
+    """Return the option if ``--set`` gives the sweep's digits a critical batch."""
+    keys = {change.partition("=")[0].strip() for change in arguments.set}
+    is_set = "problem.critical_batch" in keys and "problem.kind" not in keys
+    return {"--critical-batch"} if is_set and _is_plain_sweep(tables) else set()
+
+
+def describe_plain_batch(
+    tables: dict[str, Any], flags: Collection[str], keys: Collection[str]
+) -> list[str]:
+    """Return a note if ``--batch`` changes the batch of the sweep's digits."""
+    changed = {key for key in keys if key.startswith("problem")}
+    if "--batch" in flags and changed == {"problem.batch"} and _is_plain_sweep(tables):
+        return ["--batch is the digits' own: for your model's, add --critical-batch"]
+    return []
 
 
 def selects_stand_in(
@@ -61,6 +78,16 @@ def selects_stand_in(
             "it, as in --batch 32"
         )
     return True
+
+
+def _is_plain_sweep(tables: dict[str, Any]) -> bool:
+    """Return whether a study has the protocol and the digits of the shipped sweep."""
+    from dsgd_bench.config.cells.protocols import CURRENT
+
+    problem, tune = tables.get("problem"), tables.get("tune")
+    if not (isinstance(problem, dict) and isinstance(tune, dict)):
+        return False
+    return tune.get("reuse") == CURRENT.name and _has_digits(problem)
 
 
 def _has_digits(problem: dict[str, Any]) -> bool:

@@ -182,11 +182,22 @@ def print_data_assumptions(study: "Study") -> None:
     """Print what was assumed in reading data files and lists of values."""
     from dsgd_bench.study import plan
 
-    for note in (*plan.data_assumptions(study), *describe_sweeps(study)):
+    for note in (*plan.data_assumptions(study), *describe_options(study)):
         printing.print_stderr(f"dsgd-bench: {note}")
 
 
-def describe_sweeps(study: "Study") -> Iterator[str]:
+def describe_options(study: "Study") -> Iterator[str]:
+    """Yield how the options that are easy to mistype were understood."""
+    from dsgd_bench.analysis import stand_in
+    from dsgd_bench.cli.critical_batch_option import KIND
+
+    diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == KIND}
+    if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
+        yield f"digits stand in for {batches}; both must be in samples, or in tokens"
+    yield from _describe_sweeps(study)
+
+
+def _describe_sweeps(study: "Study") -> Iterator[str]:
     """Yield a benchmark's swept options, since "8,192" may be meant as one number."""
     if "benchmark" not in study.tables:
         return

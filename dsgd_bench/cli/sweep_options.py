@@ -92,6 +92,7 @@ def describe_model(arguments: argparse.Namespace, tables: Table) -> None:
     A command may read its study again, and then finds nothing left to turn.
     """
     flags = {x.flag for x in arguments.set if isinstance(x, OptionChange)}
+    flags |= critical_batch_option.imply_flag(arguments, tables)
     is_diluted = critical_batch_option.selects_stand_in(arguments, tables, flags)
     model_keys = (
         MODEL_KEYS | {"--batch": "problem.model_batch"} if is_diluted else MODEL_KEYS
@@ -106,7 +107,8 @@ def describe_model(arguments: argparse.Namespace, tables: Table) -> None:
     compute = _read_section(tables, "compute")
     is_emulated = compute.get("mode") == "emulated"
     keeps_time = is_emulated and "seconds" in compute and "compute.seconds" not in keys
-    implied, notes = [], []  # the user's own overrides follow the implied ones
+    notes = critical_batch_option.describe_plain_batch(tables, flags, keys)
+    implied = []  # the user's own overrides follow these
     if "--critical-batch" in flags:
         implied.append(f'problem.kind="{critical_batch_option.KIND}"')
     if "--gradient-time" in flags and not is_emulated:

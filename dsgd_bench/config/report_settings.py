@@ -22,9 +22,12 @@ KEYS = {f"benchmark.{name}": name for name in REPORT_FIELDS}
 def reject_without_hours(settings: ReportSettings) -> None:
     """Raise a `ConfigError` if any key is given; for results that have no hours."""
     if given := [key for key, value in settings.items() if value]:
+        is_trained = given[0] == "benchmark.critical_batch"
         raise ConfigError(
             f"{given[0]} applies only to the standard benchmark from version 2 on, "
             "which predicts hours: remove it, or run the study standard"
+            + "; a sweep must train again with --critical-batch"
+            * is_trained
         )
 
 

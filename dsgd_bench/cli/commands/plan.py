@@ -29,7 +29,7 @@ from dsgd_bench.cli.console import (
     print_unwrapped,
 )
 from dsgd_bench.cli.study_input import (
-    describe_sweeps,
+    describe_options,
     read_study_and_machine,
     short_budget_warnings,
     warn_about_mpi_bugs,
@@ -165,7 +165,7 @@ def print_plan(
         for line in lines:
             console.print(line, soft_wrap=True)
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
-    notes += describe_sweeps(study)
+    notes += describe_options(study)
     if any(map(gpu_estimate.applies_to, study.trials)):
         notes.append(gpu_estimate.NOTE)
     for message in dict.fromkeys(

@@ -33,6 +33,26 @@ def test_batch_alone_changes_the_model_of_a_diluted_study():
     assert (problem.batch, problem.settings["model_batch"]) == (2, 64)
 
 
+@pytest.mark.parametrize("first", [MODEL, MODEL[2:]])
+def test_several_critical_batches_are_swept_and_stated_in_ranks(first, capsys):
+    swept = "--set=problem.critical_batch=640,1280"
+    arguments = parse("plan", "sweep", *SMALL, *first, swept)
+    for _ in range(2):
+        study = study_input.read_named_study(arguments)
+    assert {x.problem.settings["critical_batch"] for x in study.trials} == {640, 1280}
+    study_input.print_data_assumptions(study)
+    assert "(20 ranks) or 1,280 at 32 per rank (40 ranks)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "is_noted"),
+    [((), True), (MODEL[:2], False), (("--set=problem.hidden=[8]",), False)],
+)
+def test_batch_of_the_plain_digits_gets_a_note(words, is_noted, capsys):
+    study_input.read_named_study(parse("plan", "sweep", *SMALL, "--batch=4", *words))
+    assert ("add --critical-batch" in capsys.readouterr().err) == is_noted
+
+
 @pytest.mark.parametrize(
     ("words", "message"),
     [
