@@ -9,10 +9,12 @@ Accumulation is simulated as a larger batch.
 
 import argparse
 import csv
+import math
 from functools import partial
 from itertools import product
 from pathlib import Path
 
+from result_files import read_rows
 from stacked_times import queue_broadcasts, simplify
 
 from dsgd_bench.config.cells.protocols import FIRST_SEED
@@ -21,10 +23,18 @@ from dsgd_bench.study.loader import read_study
 from dsgd_bench.study.stacked.grid_search import compare
 from dsgd_bench.study.stacked.runs import train
 
+FILE = "reference/sweep-formula.csv"
 CRITICAL_RANKS, GRADIENT_SECONDS = 800, 0.087
+CHALLENGED_RANKS = 32, 128
+SEEDS = 3
 
 DELAYS = "slowdown.kind=heavy-tailed", "slowdown.factor=2", "slowdown.alpha=3"
-LOADED = "compute.parameters=25600000", "algorithm.communication_dtype=bfloat16"
+PARAMETERS, HALVED = 25_600_000, "algorithm.communication_dtype=bfloat16"
+LOADED = f"compute.parameters={PARAMETERS}", HALVED
+
+LOADED_RANKS = 32
+"""On more ranks, DASGD gets a smaller model with the same load. With the whole model,
+the formula gives it up on 128 ranks."""
 
 ROWS = {
     "allreduce": ("allreduce",),
@@ -46,6 +56,8 @@ HEADER = "row", "ranks", "batches", "epochs", "misses", "gain", "lr", "momentum"
 def build_trial(row: str, ranks: int, batches: int) -> Trial:
     """Return the sweep's trial on nodes of four ranks at 100 Gbit/s."""
     kind, *changes = ROWS[row]
+    if kind == "dasgd" and HALVED in changes and ranks > LOADED_RANKS:
+        changes[0] = f"compute.parameters={PARAMETERS * LOADED_RANKS // ranks}"
     overrides = (
         "problem.kind=diluted-digits",
         f"problem.critical_batch={2 * CRITICAL_RANKS}",
@@ -75,9 +87,24 @@ def check(trial: Trial, seeds: range, *, has_neighbors: bool) -> tuple[float, ..
     settings = [own, *list_neighbors(*own)] if has_neighbors else [own]
     outcomes = compare(partial(train, simplify(trial)), settings, seeds, hold=1.3)
     formula, best = outcomes[0], min(outcomes, key=lambda outcome: outcome.median)
-    misses = formula.crossings.count(float("inf"))
+    misses = formula.crossings.count(math.inf)
     values = formula.median, misses, formula.median / best.median
-    return *(round(value, 3) for value in values), best.lr, best.momentum
+    setting = round(best.lr, 5), round(best.momentum, 5)
+    return *(round(value, 3) for value in values), *setting
+
+
+def formula_gains() -> str:
+    """Return a sentence on the cells whose neighbors were tried."""
+    rows = [x for x in read_rows(FILE) if int(x["ranks"]) in CHALLENGED_RANKS]
+    gain = max(float(row["gain"]) for row in rows)
+    misses = sum(int(row["misses"]) for row in rows)
+    return (
+        f"In {len(rows)} cells, four other rates and momenta gained at most {gain:.2f}."
+        f" With the formula's, {misses} of {SEEDS * len(rows)} runs missed the target."
+    )
+
+
+TABLES = (formula_gains,)
 
 
 def main() -> None:
@@ -85,9 +112,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("file", type=Path)
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=list(ROWS))
-    parser.add_argument("--ranks", type=int, nargs="+", default=(32, 128))
+    parser.add_argument("--ranks", type=int, nargs="+", default=CHALLENGED_RANKS)
     parser.add_argument("--batches", type=int, nargs="+", default=(1, 8))
-    parser.add_argument("--seeds", type=int, default=3)
+    parser.add_argument("--seeds", type=int, default=SEEDS)
     parser.add_argument("--no-neighbors", action="store_true")
     arguments = parser.parse_args()
     seeds = range(FIRST_SEED, FIRST_SEED + arguments.seeds)

@@ -30,6 +30,7 @@ import calibration
 import cluster_sweep
 import end_to_end
 import failures
+import formula_checks
 import large_messages
 import link_rates
 import own_problems
@@ -42,6 +43,7 @@ import speed
 import standard_results
 import sweep_checks
 import sweep_results
+import sweep_scaling
 import time_to_loss
 from result_files import DATA, ROOT, output
 
@@ -59,6 +61,7 @@ TABLES = [
         cluster_sweep,
         end_to_end,
         failures,
+        formula_checks,
         large_messages,
         own_problems,
         papers,
@@ -70,6 +73,7 @@ TABLES = [
         standard_results,
         sweep_checks,
         sweep_results,
+        sweep_scaling,
         time_to_loss,
     )
     for table in each.TABLES
@@ -193,7 +197,7 @@ def main() -> None:
             failed.append(name)
     for path, text in current_pages().items():
         path.write_text(text, encoding="utf-8")
-    for module in (accuracy, link_rates, speed):
+    for module in (accuracy, link_rates, speed, sweep_scaling):
         module.draw()
     if failed:
         sys.exit(f"the commands of {', '.join(failed)} failed: see the output above")

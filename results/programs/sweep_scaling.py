@@ -17,7 +17,7 @@ from pathlib import Path
 
 import numpy as np
 from msgspec.structs import replace
-from result_files import DATA, FIGURES, Row, read_rows
+from result_files import DATA, FIGURES, Row, markdown, read_rows
 from stacked_times import Simulations, queue_broadcasts
 
 from dsgd_bench.algorithms import ALGORITHMS
@@ -34,6 +34,9 @@ from dsgd_bench.study.stacked.problem import RunSettings
 
 FILE = "reference/sweep-scaling.csv"
 NODES, RANKS_PER_NODE, GIGABITS = (2, 4, 8, 16, 32, 64), 4, (100, 10)
+MAX_DASGD_RANKS = 64
+"""On more ranks, the formula expects it to need over 14 times all-reduce's samples."""
+
 SEEDS = range(FIRST_SEED, FIRST_SEED + 3)
 
 CHANGES = (
@@ -47,12 +50,12 @@ CHANGES = (
 ROWS = {
     "allreduce": "best all-reduce",
     "allreduce-bucketed": "best all-reduce",
-    "adpsgd-shared": "AD-PSGD (shared)",
+    "adpsgd-shared": "AD-PSGD*",
     "dasgd": "DASGD",
-    "osgp": "SGP (overlapped)",
-    "odsgd-colocated": "OD-SGD (colocated)",
+    "osgp": "SGP",
+    "odsgd-colocated": "OD-SGD*",
 }
-"""The line of each algorithm that the sweep runs with large messages."""
+"""The line of each algorithm that runs with large messages; * marks our variants."""
 
 
 def list_trials(gigabits: int, nodes: int, folder: Path) -> Iterator[Trial]:
@@ -62,8 +65,13 @@ def list_trials(gigabits: int, nodes: int, folder: Path) -> Iterator[Trial]:
         f"network.inter_node.bandwidth={gigabits}e9",
     )
     study = read_study("sweep", (*CHANGES, *cluster))
+    trials = tuple(
+        queue_broadcasts(trial)
+        for trial in study.trials
+        if trial.algorithm.kind != "dasgd" or trial.ranks <= MAX_DASGD_RANKS
+    )
     study, failures = choose_forms(
-        replace(study, trials=tuple(map(queue_broadcasts, study.trials))),
+        replace(study, trials=trials),
         Machine(),
         folder / f"{gigabits}-{nodes}",
         partial(simulate_study, display=SilentDisplay()),
@@ -99,7 +107,7 @@ def measure(gigabits: int, trial: Trial, simulations: Simulations) -> dict[str, 
 def find_fastest(rows: list[Row]) -> dict[str, dict[str, dict[int, float]]]:
     """Return the seconds of the fastest form, by panel, line and number of ranks."""
     panels: dict[str, dict[str, dict[int, float]]] = {}
-    for row in rows:
+    for row in sorted(rows, key=lambda row: (-int(row["gigabits"]), row["condition"])):
         title = f"{row['gigabits']} Gbit/s, {row['condition']}"
         lines = panels.setdefault(title, {name: {} for name in ROWS.values()})
         line, ranks = lines[ROWS[row["kind"]]], int(row["ranks"])
@@ -113,16 +121,33 @@ def draw() -> None:
     with style.figure_style():
         figure, grid = drawing.create_panels(list(panels), 2, sharey=True)
         styles = style.assign_styles(list(ROWS.values()))
+        styles[ROWS["allreduce"]] = styles[ROWS["allreduce"]]._replace(color="black")
         for axes, lines in zip(grid, panels.values(), strict=True):
             for name, line in lines.items():
                 color, marker, dash = styles[name]
-                axes.plot(
-                    line, line.values(), c=color, marker=marker, ls=dash, label=name
-                )
+                ranks, seconds = list(line), list(line.values())
+                axes.plot(ranks, seconds, c=color, marker=marker, ls=dash, label=name)
         drawing.label_log_panels(figure, "ranks", "simulated time to target [s]")
         for axes in grid:
             axes.set_xticks([nodes * RANKS_PER_NODE for nodes in NODES])
         output_file.save(figure, FIGURES / "sweep-scaling.png")
+
+
+def scaling_speedups() -> str:
+    """Return the speedup of the best rival over the best all-reduce in each panel."""
+    lines = []
+    for title, times in find_fastest(read_rows(FILE)).items():
+        baseline = times.pop(ROWS["allreduce"])
+        speedups = (
+            seconds / min(line.get(ranks, math.inf) for line in times.values())
+            for ranks, seconds in baseline.items()
+        )
+        lines.append([title, *(f"{speedup:.2f}" for speedup in speedups)])
+    sizes = (f"{ranks} ranks" for ranks in baseline)
+    return markdown(["speedup of the best rival", *sizes], lines)
+
+
+TABLES = (scaling_speedups,)
 
 
 def main() -> None:

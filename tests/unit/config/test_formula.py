@@ -51,6 +51,7 @@ def test_protocol_is_frozen():
     trial = single("sgp", 32)
     assert (trial.optimizer.lr, trial.optimizer.momentum) == (0.03493, 0.9535)
     assert trial.budget.epochs == 3.9
+    assert trial_id(trial) == "32fc333c01d4"
 
 
 @pytest.mark.parametrize("critical_ranks", [20, 100, 800])
