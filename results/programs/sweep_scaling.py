@@ -90,7 +90,7 @@ def measure(gigabits: int, trial: Trial, simulations: Simulations) -> dict[str, 
     median = float(np.median(epochs))
     seconds = median * simulations.time_epoch(trial) if median < math.inf else median
     is_delayed = trial.slowdown.kind == "heavy-tailed"
-    row = {
+    row: dict[str, object] = {
         "gigabits": gigabits,
         "condition": "random delays" if is_delayed else "no slowdown",
         "ranks": trial.ranks,
@@ -120,7 +120,7 @@ def draw() -> None:
     panels = find_fastest(read_rows(FILE))
     with style.figure_style():
         figure, grid = drawing.create_panels(list(panels), 2, sharey=True)
-        styles = style.assign_styles(list(ROWS.values()))
+        styles = dict(style.assign_styles(list(ROWS.values())))
         styles[ROWS["allreduce"]] = styles[ROWS["allreduce"]]._replace(color="black")
         for axes, lines in zip(grid, panels.values(), strict=True):
             for name, line in lines.items():
