@@ -115,6 +115,8 @@ class CollectedTrials:
         The requested trials that have no entry in `rows`.
     selection : CollectedTrials or None
         The trials of the latest settings, if there are others too.
+    revised : list of RunMetrics
+        In a `selection`, the runs that other settings of their algorithm have replaced.
     probe_faults : dict of str to list of ProbeFault
         The faults of the probes that have chosen a trial's form, by its id.
     confirmations : StoredConfirmations
@@ -147,6 +149,7 @@ class CollectedTrials:
     repeated: int = 0
     without_run: tuple[AbsentTrial, ...] = ()
     selection: "CollectedTrials | None" = None
+    revised: list[RunMetrics] = field(default_factory=list, kw_only=True)
     probe_faults: dict[str, list[ProbeFault]] = field(default_factory=dict)
     confirmations: StoredConfirmations = field(default_factory=StoredConfirmations)
 
@@ -281,7 +284,7 @@ def _check_probes(study: CollectedTrials) -> None:
 def _select(study: CollectedTrials, viewpoint: Viewpoint) -> Collection[str]:
     """Set the `selection` of a study, and return the ids of its other trials."""
     ids = {folder: study.ids[folder] for folder in study.states}
-    left_out, study.without_run, missing = select_in_folder(
+    left_out, study.without_run, missing, revised = select_in_folder(
         study.folder,
         ids,
         study.rows,
@@ -298,6 +301,7 @@ def _select(study: CollectedTrials, viewpoint: Viewpoint) -> Collection[str]:
     study.selection = replace(
         study,
         rows=[run for run in study.rows if run.trial.id not in left_out],
+        revised=[run for run in study.rows if run.trial.id in revised],
         loads=[load for name, load in loads.items() if name not in left_out],
         load_ids=[name for name in loads if name not in left_out],
         verified=[x for x in study.verified if x.trial_id not in left_out],

@@ -128,6 +128,7 @@ class StudyReport:
                 absent,
                 probe_faults=collected.probe_faults,
                 stored=collected.confirmations,
+                revised=compare_configs(group_runs(collected.revised)),
             )
         )
         context = WarningContext(configs, collected, verdicts)

@@ -17,7 +17,10 @@ from dsgd_bench.analysis.metrics.run_record import Metric, RunMetrics
 from dsgd_bench.spec import communication
 
 TRAFFIC_TOLERANCE = 0.01
-"""Relative tolerance of the traffic, which includes push-sum weights and headers."""
+"""Relative tolerance of the traffic, which includes headers."""
+
+WEIGHT_BYTES = 8
+"""Largest size of the weight in a message of push-sum."""
 
 NO_SIZE_REASON = "the trace does not record the model size: run the trial again"
 
@@ -81,6 +84,7 @@ def check_worker_traffic(
         if other := algorithm.other_traffic:
             low, high, why = other.models, other.models, other.why
         slack = _last_round_tolerance(high, row)
+        weight_bytes = ceil(high) * WEIGHT_BYTES * ("push-sum" in algorithm.traits)
         # `sent` excludes exchanges that overlap the last step and end after it.
         drained = summary.group.median(lambda row: row.traffic.drained) or 0.0
         yield check_range(
@@ -92,7 +96,9 @@ def check_worker_traffic(
                 - drained / row.traffic.model_bytes,
                 0.0,
             ),
-            high=high * (1 + TRAFFIC_TOLERANCE) + slack,
+            high=high * (1 + TRAFFIC_TOLERANCE)
+            + slack
+            + weight_bytes / row.traffic.model_bytes,
             why=why,
         )
 

@@ -14,6 +14,7 @@ from dsgd_bench.analysis.selection.rules import (
     Candidate,
     Progress,
     Request,
+    list_revised,
     select_trials,
 )
 from dsgd_bench.analysis.selection.unrecorded import StoredTrial, infer_requests
@@ -68,11 +69,14 @@ class Selection(NamedTuple):
         The selected trials that have no row.
     missing : dict of str to str
         Id and description of the selected trials that have no folder.
+    revised : frozenset of str
+        Those of `left_out` that differ only in the settings of their algorithm.
     """
 
     left_out: frozenset[str]
     without_run: tuple[AbsentTrial, ...]
     missing: dict[str, str]
+    revised: frozenset[str] = frozenset()
 
 
 def select_in_folder(
@@ -137,7 +141,9 @@ def select_in_folder(
             without_run.append(AbsentTrial(selected[name], reason))
     missing = {x: naming.describe_trial(known[x]) for x in selected if x not in folders}
     left_out = frozenset(known.keys() - selected.keys())
-    return Selection(left_out, tuple(without_run), missing)
+    with_runs = [request for request in requests if request.has_run]
+    revised = list_revised(with_runs) if left_out and with_runs else set()
+    return Selection(left_out, tuple(without_run), missing, left_out & revised)
 
 
 def _select_runs(

@@ -140,6 +140,21 @@ class Request:
 
 def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
     """Return the trials of the first request, and the older ones that join them."""
+    selected, _ = _join_requests(requests)
+    return [candidate.trial for candidate in selected]
+
+
+def list_revised(requests: Sequence[Request]) -> set[str]:
+    """Return the ids of the trials whose algorithm has since got other settings."""
+    selected, comparable = _join_requests(requests)
+    current = {candidate.configuration for candidate in selected}
+    return {x.trial.id for x in comparable if x.configuration not in current}
+
+
+def _join_requests(
+    requests: Sequence[Request],
+) -> tuple[list[Candidate], list[Candidate]]:
+    """Return the selected trials, and all earlier ones of the latest experiment."""
     latest, *earlier = requests
     matching = []
     for request in earlier:
@@ -149,6 +164,7 @@ def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
             matching.append(_list_matching(request, latest))
 
     selected, later = list(latest.candidates), [latest.candidates]
+    comparable: list[Candidate] = []
     for index, candidates in enumerate(matching):
         kept = _without_dropped(candidates, matching[index + 1 :], later)
         kept = _without_edited_code(_without_other_links(kept, selected), selected)
@@ -156,7 +172,8 @@ def select_trials(requests: Sequence[Request]) -> list[TrialInfo]:
             kept, selected, has_forms="forms" in latest.settings
         )
         later.append(candidates)
-    return [candidate.trial for candidate in selected]
+        comparable += kept
+    return selected, comparable
 
 
 def _without_dropped(

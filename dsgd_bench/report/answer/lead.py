@@ -70,6 +70,8 @@ def write_lead(headline: Column, columns: Sequence[Column]) -> str:
         sentences.append(f"{place}{column.full_phrase}, {result}.")
     if estimates:
         sentences.append(_describe_estimates(estimates))
+    elif skipped := _describe_skipped_size(headline, columns):
+        sentences.insert(0, skipped)
 
     stated += [column for column, _ in estimates]
     rest = _list_others(stated[0], columns, stated)
@@ -95,6 +97,16 @@ def write_lead(headline: Column, columns: Sequence[Column]) -> str:
     if slowdown := _describe_negative_scaling(columns):
         sentences.append(slowdown)
     return " ".join(sentences)
+
+
+def _describe_skipped_size(headline: Column, columns: Sequence[Column]) -> str:
+    """Return why the headline is not at the largest size, or ``""`` if it is."""
+    size = max(column.size for column in columns)
+    if headline.size == size:
+        return ""
+    has_winner = any(x.verdict.winner for x in columns if x.size == size)
+    result = "no result is reliable" if has_winner else "there is no winner"
+    return f"On {pluralize(size, headline.unit)}, {result}."
 
 
 def _describe_further_gains(rest: Sequence[Column]) -> str:
@@ -224,9 +236,14 @@ def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
     return result + evidence
 
 
-def join_algorithms(configs: Sequence[ConfigSummary]) -> str:
-    """Return "AD-PSGD, DASGD and SGP"; the end of a long list is counted."""
-    names = [config.name for config in configs]
+def join_algorithms(
+    configs: Sequence[ConfigSummary], plain: ConfigSummary | None = None
+) -> str:
+    """Return "AD-PSGD, DASGD and SGP"; the end of a long list is counted.
+
+    `plain` is an all-reduce that the reader could take for a better form of it.
+    """
+    names = [f"plain {x.name}" if x is plain else x.name for x in configs]
     if len(names) > MAX_NAMES:
         names[MAX_NAMES - 1 :] = [f"{len(names) - MAX_NAMES + 1} more"]
     return join_names(names)

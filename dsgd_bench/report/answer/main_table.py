@@ -55,7 +55,7 @@ def build_main_table(columns: Sequence[Column]) -> tuple[ReportTable, list[Note]
         if forms:
             best = [_find_best(column, all_reduce=True) for column in columns]
             mark = add_footnote(_describe_forms([x for x in best if x] or forms))
-            plain = list(map(_find_plain, columns))
+            plain = list(map(find_plain, columns))
             rows = {f"plain {ALL_REDUCE}": plain} if any(plain) else {}
             rows |= {baseline + mark: best, **rivals}
         elif rivals:  # the control is in the full table, and causes a warning
@@ -110,7 +110,8 @@ def _is_form(config: ConfigSummary) -> bool:
     return config.trial.is_all_reduce and (is_changed or not config.trial.is_reference)
 
 
-def _find_plain(column: Column) -> ConfigSummary | None:
+def find_plain(column: Column) -> ConfigSummary | None:
+    """Return a column's all-reduce without balancing, accumulation or 16 bits."""
     configs = column.verdict.configs
     return next((x for x in configs if x.trial.is_reference and not _is_form(x)), None)
 

@@ -10,6 +10,7 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.lead import join_algorithms
+from dsgd_bench.report.answer.main_table import find_plain
 from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate
 from dsgd_bench.report.answer.verdict_reason import (
     MIN_RATIO,
@@ -36,11 +37,12 @@ def list_causes(column: Column) -> list[str]:
             template = _word_cause(cause, loser).template
             defeats.setdefault(template, []).append((loser, cause.amount))
     clauses = []
+    has_forms = sum(row.trial.is_all_reduce for row in verdict.rows) > 1
+    plain = find_plain(column) if has_forms else None
     for template, members in defeats.items():
         losers, amounts = zip(*members, strict=True)
-        clauses.append(
-            f"{join_algorithms(losers)} {template.format(format_range(amounts))}"
-        )
+        names = join_algorithms(losers, plain)
+        clauses.append(f"{names} {template.format(format_range(amounts))}")
     return clauses
 
 

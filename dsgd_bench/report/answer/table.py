@@ -87,14 +87,10 @@ def explain_marks(table: ReportTable, grid: Sequence[Column]) -> str:
     cells = {cell for row in table.cells for cell in row[1:]}
     marks = []
     if any(FASTEST_MARK in cell for cell in cells):
-        meanings = ["fastest"]
-        if any(column.verdict.tied for column in grid):
-            meanings.append("tied")
-        if any(column.verdict.close for column in grid):
-            meanings.append("too close to decide")
-        marks.append(f"{FASTEST_MARK} {join_names(meanings, 'or')}")
+        marks.append(f"{FASTEST_MARK} {_describe_leaders(grid)}")
     if any(DOUBT_MARK in cell for cell in cells):
-        marks.append(f"{DOUBT_MARK} fastest, but do not rely on this column")
+        leaders = _describe_leaders([x for x in grid if x.verdict.doubts])
+        marks.append(f"{DOUBT_MARK} {leaders}, but do not rely on this column")
     if any(cell.startswith(BOUND_MARK) for cell in cells):
         marks.append(f"{BOUND_MARK} budget ended")
     if any(cell.startswith("(") for cell in cells):
@@ -239,3 +235,12 @@ def _render_panel(
     # The marks leave most cells a second space before the next condition.
     span = max(len(body[0]) + 1, max(map(len, headings), default=0) + len(GAP))
     return [line.ljust(span) for line in (*headings, *body)]
+
+
+def _describe_leaders(grid: Sequence[Column]) -> str:
+    meanings = ["fastest"]
+    if any(column.verdict.tied for column in grid):
+        meanings.append("tied")
+    if any(column.verdict.close for column in grid):
+        meanings.append("too close to decide")
+    return join_names(meanings, "or")

@@ -3,16 +3,20 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
-from dsgd_bench.analysis.display_names import name_label
+from dsgd_bench.analysis.display_names import name_kind, name_label
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.spec.own_batch import list_replaced_keys
+from dsgd_bench.spec.tuning import TOLERANCE
 
 FAILED = "trials of {} failed"
 ABSENT = "trials of {} are missing"
 DIVERGED = "{} diverged at an untuned learning rate"
 UNSTABLE = "runs of {} diverged"
+REVISED = "{} was faster with its earlier settings"
 
 
 class UnresolvedRival(NamedTuple):
@@ -24,9 +28,11 @@ class UnresolvedRival(NamedTuple):
 
 
 def find_unresolved(
-    configs: Sequence[ConfigSummary], absent: Sequence[TrialInfo]
+    configs: Sequence[ConfigSummary],
+    absent: Sequence[TrialInfo],
+    revised: Sequence[ConfigSummary] = (),
 ) -> list[UnresolvedRival]:
-    """Return them for one sorted condition, given the trials without a result."""
+    """Return them for one sorted condition; see `verdict.decide` for the arguments."""
     contenders = [config for config in configs if not config.is_control]
     stable = {x.trial.algorithm for x in contenders if not x.group.statuses["diverged"]}
     best_all_reduce = next((x for x in contenders if x.trial.is_all_reduce), None)
@@ -39,6 +45,12 @@ def find_unresolved(
             rivals.append(UnresolvedRival(config.name, DIVERGED, trial.is_all_reduce))
         elif config is best_all_reduce and config.is_unstable:
             rivals.append(UnresolvedRival(config.name, UNSTABLE, is_all_reduce=True))
+    if best_all_reduce and best_all_reduce is not contenders[0]:
+        rivals += [
+            UnresolvedRival(name_kind(BASELINE), REVISED, is_all_reduce=True)
+            for config in revised
+            if _is_faster_baseline(config, best_all_reduce)
+        ]
 
     names = {config.trial.label: config.name for config in configs}
     listed = {run.trial.id for config in configs for run in config.group.rows}
@@ -49,6 +61,14 @@ def find_unresolved(
             name = names.get(trial.label) or name_label(trial.label)
             rivals.append(UnresolvedRival(name, ABSENT, trial.is_all_reduce))
     return list(dict.fromkeys(rivals))
+
+
+def _is_faster_baseline(earlier: ConfigSummary, current: ConfigSummary) -> bool:
+    return (
+        earlier.trial.is_all_reduce
+        and _share_condition(earlier.trial, current.trial)
+        and (1 + TOLERANCE) * median_seconds(earlier) < median_seconds(current)
+    )
 
 
 def _share_condition(first: TrialInfo, second: TrialInfo) -> bool:

@@ -288,11 +288,13 @@ def decide(
     *,
     probe_faults: ProbeFaults | None = None,
     stored: StoredConfirmations | None = None,
+    revised: Sequence[ConfigSummary] = (),
 ) -> list[Verdict]:
     """Return one verdict per condition of a study, in the order of its table.
 
     `invalid` has the ids of the trials that fail verification, and `absent` the
-    requested trials without a result. `stored` has the folder's confirmations.
+    requested trials without a result. `stored` has the folder's confirmations, and
+    `revised` the results that other settings of their algorithm have replaced.
     """
     conditions = split_by_condition(configs)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
@@ -302,7 +304,7 @@ def decide(
         condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
         confirmations = find_confirmations(members, stored) if stored else []
         ranking, confirmed = _rank(members, find_standing(members, confirmations))
-        unresolved = find_unresolved(ranking, absent)
+        unresolved = find_unresolved(ranking, absent, revised)
         doubts = _find_doubts(ranking, invalid, unresolved, probe_faults or {})
         verdict = _decide_condition(
             condition, ranking, unresolved, confirmed, is_doubted=bool(doubts)
@@ -400,6 +402,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     places = [name_condition(config) for _, config in affected]
     where = f" ({_list_names(places, '; ')})" if len(affected) < len(verdicts) else ""
     example = f" ({places[0]})" if len(affected) > 1 else ""
+    scope = "there " if len(affected) < len(largest) else ""
     others = "no other algorithm does"
     if first.winner:
         others = f"{first.winner.name} in {format_number(first.seconds)} s"
@@ -407,7 +410,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
         f"This workload does not need communication{where}: workers that never"
         " communicate reach the target in"
         f" {format_number(median_seconds(control))} s, and {others}{example}."
-        f" The ranking {'there ' if where else ''}does not show which algorithm"
+        f" The ranking {scope}does not show which algorithm"
         " communicates best; set a tighter target or use a harder problem."
     )
 

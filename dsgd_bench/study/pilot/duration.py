@@ -41,6 +41,7 @@ def _guess_rows(runs: PilotRuns) -> list[protocols.Search]:
         accumulation=batches,
         budget=budget,
         epochs=budget * baseline.MEDIAN_INTERVALS / baseline.BUDGET_INTERVALS,
+        protocol="",  # or the derived rows would count as searches
     )
     return [
         derived_rows.derive(row, [searched], reference.optimizer)

@@ -16,7 +16,7 @@ SHORT = ("--set=measure.target.loss=1.9", "--set=study.budget.samples=240")
 
 
 @pytest.mark.parametrize("page", [README, TUTORIAL], ids=["readme", "tutorial"])
-def test_the_commands_and_the_script_run_in_their_order(page, command):
+def test_the_commands_and_the_script_run_in_their_order(page, command, no_figures):
     """Other tests launch ranks and submit jobs, so this one simulates the trials."""
 
     def follow(*words):

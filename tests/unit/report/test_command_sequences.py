@@ -119,6 +119,27 @@ def test_a_command_that_runs_nothing_restores_its_answer_everywhere(capsys):
     assert "1e-09" in read_report(FOLDER).terminal()
 
 
+@pytest.mark.parametrize(
+    ("kind", "first_lr", "second_lr", "is_doubted"),
+    [
+        ("allreduce", 0.2, 0.05, True),
+        ("allreduce", 0.05, 0.2, False),
+        ("adpsgd", 0.2, 0.1, False),
+    ],
+)
+def test_no_lead_is_claimed_over_a_worsened_all_reduce(
+    kind, first_lr, second_lr, is_doubted
+):
+    common = {"slowdown.factor": 50, "study.budget.steps": 40}
+    simulate(common | {"algorithm.optimizer.lr": first_lr})
+    simulate(common | {"algorithm.optimizer.lr": second_lr, "algorithm.kind": kind})
+    (study,) = read_report(FOLDER).studies
+    (verdict,) = study.selected.verdicts
+    assert (study.left_out, verdict.winner.name) == (1, "AD-PSGD")
+    doubts = ("all-reduce was faster with its earlier settings",) * is_doubted
+    assert (verdict.doubts, verdict.beats_all_reduce) == (doubts, not is_doubted)
+
+
 def test_a_swept_target_stays_whole_without_a_record():
     simulate({"measure.target.loss": [1.7, 1.8]})
     (FOLDER / RECORD_FILE).unlink()

@@ -12,6 +12,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import problems
+from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import read_study
 from dsgd_bench.config.identity import trial_id
@@ -130,6 +131,15 @@ def test_report_warns_if_the_weight_dominates_a_message(
     simulate(tmp_path, trial("sgp", network=large, problem=problem))
     message = " ".join(read_report(tmp_path / "virtual").terminal().split())
     assert ("simulate a model of at least 1000" in message) == (dimension == 1)
+
+
+def test_the_weight_of_a_tiny_model_fails_no_check(tmp_path: Path) -> None:
+    problem = ProblemSpec("message", batch=1, settings={"dimension": 2})
+    simulate(tmp_path, trial("sgp", problem=problem))
+    (study,) = read_report(tmp_path / "virtual").studies
+    (traffic,) = (x for x in study.answers if x.expectation.name == "traffic")
+    assert traffic.with_verdict(HOLDS)
+    assert not traffic.with_verdict(FAILS)
 
 
 @pytest.mark.parametrize(

@@ -552,3 +552,30 @@ def test_a_tie_among_the_forms_of_all_reduce_is_its_win():
     changes = "study.ranks=4", "axes.slowdowns=['3x']"
     lead = answer(make_sweep_runs(seconds_of, *changes)).lead
     assert "all-reduce is fastest, at 1.00 s, in several of its forms" in lead
+
+
+def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
+    waiting = {"compute": 0.25, "waiting": 0.75}
+    overview = answer(
+        make_runs("allreduce", 35.0, factor=10.0, spans=waiting),
+        make_runs("allreduce-balanced", 4.0, factor=10.0),
+        make_runs("dasgd", 4.1, factor=10.0),
+    )
+    assert "plain all-reduce waited" in note(overview, "Columns")
+
+
+@pytest.mark.parametrize(
+    ("seconds", "opening"),
+    [(1.0, "On 8 nodes, no result is reliable."), (None, "On 8 nodes, there is no")],
+)
+def test_a_headline_below_the_largest_size_gives_the_reason(seconds, opening):
+    (run,) = make_runs("allreduce", seconds and 3.0)
+    times = replace(run.times, disturbance=Disturbance(0.9, 0.9, "other processes"))
+    lead = answer(
+        on_nodes(2, make_runs("sgp", 4.0)),
+        on_nodes(2, make_runs("allreduce", 8.0)),
+        on_nodes(8, make_runs("sgp", seconds)),
+        on_nodes(8, [replace(run, times=times)]),
+    ).lead
+    assert lead.startswith(opening)
+    assert "On 2 nodes, SGP is fastest" in lead

@@ -203,6 +203,16 @@ def test_control_warning_names_the_affected_conditions():
     assert "communication (one rank 10 times slower):" in verdict.control_warning(
         results
     )
+    assert "The ranking there does not" in verdict.control_warning(results)
+
+
+def test_control_warning_covers_the_conditions_without_a_control():
+    results = decide(
+        make_runs("allreduce", 1.0),
+        make_runs("independent", 1.1),
+        make_runs("allreduce", 9.0, factor=10.0),
+    )
+    assert "The ranking does not" in verdict.control_warning(results)
 
 
 @pytest.mark.parametrize(("small", "large"), [(1.0, MISS), (MISS, 1.0)])

@@ -14,7 +14,7 @@ from dsgd_bench.config.cells import problem_parts
 from dsgd_bench.config.cells.protocols import CURRENT
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, rules
+from dsgd_bench.study.pilot import baseline, derived_rows, duration, other_rows, rules
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate, find_record
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
 from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
@@ -365,3 +365,19 @@ def test_a_search_run_on_mpi_equals_the_simulated_one():
     )
     assert measured.losses[-1] == pytest.approx(simulated.losses[-1], rel=1e-3)
     assert measured.crossing == pytest.approx(simulated.crossing, rel=0.03)
+
+
+@pytest.mark.parametrize(("added", "searched"), [("sgp", []), ("dpsgd", ["dpsgd"])])
+def test_the_estimate_counts_a_search_only_for_an_added_algorithm(
+    added, searched, monkeypatch
+):
+    tasks = []
+
+    def record(task):
+        tasks.append(task)
+
+    monkeypatch.setattr(other_rows.RowTask, "estimate_seconds", record)
+    study = read_study("sweep", [OWN, *SMALL, f"algorithm.kind=adpsgd,{added}"])
+    duration.estimate_seconds(study, None)
+    assert {task.row.kind for task in tasks} == {"adpsgd", added}
+    assert [task.row.kind for task in tasks if task.is_search] == searched
