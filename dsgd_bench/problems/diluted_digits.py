@@ -55,7 +55,8 @@ def count_samples(critical_batch: int, model_batch: int) -> int:
             f"a critical batch of {critical_batch:,} is {critical_ranks:,.6g} times a "
             f"rank's batch of {model_batch:,}, but must be {MIN_CRITICAL_RANKS} to "
             f"{MAX_CRITICAL_RANKS:,} times that: count it over all ranks, and give "
-            "both in samples or both in tokens"
+            "both in samples or both in tokens (problem.critical_batch and "
+            "problem.model_batch)"
         )
     return round(DIGITS_TRAINING_SAMPLES * critical_ranks / CRITICAL_RANKS)
 

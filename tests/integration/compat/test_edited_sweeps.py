@@ -84,10 +84,12 @@ def test_a_command_keeps_its_header_labels_and_figures(name):
     assert now["status"] in (0, 4)
     assert now["header"][: len(before["header"])] == before["header"]
     assert now["header"][-1] == "printed"
-    for key in ("labels", "figures"):
+    if name == "factor-one":
+        # 0.10.0 ran needless trials, and drew the repeated ones as several sizes.
+        before["figures"].remove("factor-one__simulated-nodes.png")
+        before["fom"] = []
+    for key in ("labels", "figures", "fom"):
         assert sorted(set(before[key]) - set(now[key])) == []
-    if name != "factor-one":
-        assert sorted(set(before["fom"]) - set(now["fom"])) == []
 
 
 def test_a_stored_folder_gets_the_names_of_its_conditions_and_rows():

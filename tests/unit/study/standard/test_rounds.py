@@ -3,6 +3,7 @@
 import os
 import re
 from collections import Counter
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -74,9 +75,10 @@ class Benchmark:
             return outcomes.FINISHED
 
         machine = read_machine(Path("machine.toml"))
-        self.outcome = runner.run_study(
-            self.study, machine, Path("results"), LogProgress(), execute
-        )
+        with closing(LogProgress()) as display:
+            self.outcome = runner.run_study(
+                self.study, machine, Path("results"), display, execute
+            )
         Path("STOP").unlink(missing_ok=True)
         return started
 
