@@ -14,6 +14,9 @@ part in at least one, which halves that bound. The published implementation gets
 same saving from passive workers (`adpsgd-bipartite`), but a passive worker that nobody
 picks takes steps without any averaging.
 
+An edge goes unused for as long as others always average both its workers first. On a
+graph with a bottleneck, such as a path, the models can thus mix much more slowly.
+
 Traffic      one model in each direction per averaging, both transferred by the
              initiator; one averaging per two gradients if the network is the limit,
              and at most one per gradient

@@ -1,5 +1,7 @@
 """Step budgets for contracts, including budgets that keep ranks in lockstep."""
 
+import random
+
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.testing.violations import ContractError
@@ -45,6 +47,30 @@ class LockstepBudget(FixedSteps):
         """Return the fewest that any rank has started, ignoring passive ranks."""
         counts = self._fabric.gather(self._fabric.ledger.exchanges.total())
         return min(filter(None, counts), default=0)
+
+
+class HeadStartBudget(LockstepBudget):
+    """`LockstepBudget` in which a random rank finishes each step before the rest begin.
+
+    The OS scheduler may release the ranks from every barrier in the same order. Shared
+    AD-PSGD then never uses an edge between two ranks that others always average first.
+    The algorithm must wait for no other rank.
+    """
+
+    def __init__(self, steps: int, fabric: Fabric, algorithm: Algorithm) -> None:
+        super().__init__(steps, fabric, algorithm)
+        self._random = random.Random(0)  # all ranks draw the same sequence
+        self._is_first = False
+
+    def allows_step(self, steps: int, elapsed: float) -> bool:
+        if self._is_first:  # the others have waited for this rank's step
+            self._fabric.barrier()
+        if not super().allows_step(steps, elapsed):
+            return False
+        self._is_first = self._random.randrange(self._fabric.size) == self._fabric.rank
+        if not self._is_first:
+            self._fabric.barrier()
+        return True
 
 
 class ThreadPacedBudget:

@@ -16,7 +16,7 @@ from dsgd_bench.fabric.base import BITS_PER_BYTE, Fabric
 from dsgd_bench.problems.softmax import Softmax
 from dsgd_bench.spec.network import CPU_UPDATE, LinkSpec, NetworkSpec, UpdateSpec
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, ProblemSpec, SlowdownSpec
-from dsgd_bench.testing.budgets import LockstepBudget
+from dsgd_bench.testing.budgets import HeadStartBudget, LockstepBudget
 from dsgd_bench.testing.case import Case
 from dsgd_bench.testing.harness import (
     RankRecord,
@@ -154,9 +154,13 @@ def consensus(case: Case) -> None:
 def _without_gradients(case: Case, steps: int, graph: dict[str, str]) -> Array:
     """Return the final models after zero-gradient steps from distinct starts."""
     settings = {**case.algorithm.checked_with, **graph}
+    # the last attempt must not depend on the order in which the OS runs the ranks
+    is_unordered = not case.virtual and case.algorithm.waits_for == "none"
+    is_last = steps == CONSENSUS_STEPS[-1]
+    budget_type = HeadStartBudget if is_unordered and is_last else LockstepBudget
 
     def work(fabric: Fabric) -> Array:
-        budget = LockstepBudget(steps, fabric, case.algorithm)
+        budget = budget_type(steps, fabric, case.algorithm)
         start = initial_model(fabric.rank)
         return case.walk_on(
             fabric, slope=zero_gradient, start=start, budget=budget, settings=settings
