@@ -156,7 +156,7 @@ def sweep_summary() -> str:
         columns.append(times)
     lines = [
         [name, *(format_time(name, times) for times in columns)]
-        for name in (PLAIN, BEST, "AD-PSGD", "DASGD", "SGP", "OD-SGD")
+        for name in (PLAIN, BEST, "AD-PSGD", "DASGD", "SGP", "colocated OD-SGD")
     ]
     return markdown(["seconds to the target, 8 ranks", *SUMMARY_COLUMNS], lines)
 
