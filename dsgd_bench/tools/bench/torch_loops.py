@@ -39,6 +39,7 @@ def time_steps(
 ) -> dict[str, list[float]]:
     """Time ``allreduce`` against DDP, or on one rank against plain PyTorch."""
     model, reference = make_model(nbytes), make_model(nbytes)
+    own_step = partial(make_step, seed=fabric.rank)
     with (
         gloo_process_group(fabric),
         DistributedOptimizer(model, make_sgd(model), "allreduce") as optimizer,
@@ -46,10 +47,10 @@ def time_steps(
         if fabric.size > 1:
             reference = make_ddp(reference)
         variants: dict[str, TimedCall] = {
-            "ddp" if fabric.size > 1 else "plain": make_step(
+            "ddp" if fabric.size > 1 else "plain": own_step(
                 reference, make_sgd(reference)
             ),
-            "allreduce": make_step(model, optimizer),
+            "allreduce": own_step(model, optimizer),
         }
         return time_interleaved(fabric, variants, options)
 
@@ -62,23 +63,22 @@ def time_straggler(
     This rank sleeps for `sleep` seconds in each step.
     """
     seconds = STRAGGLER_STEPS * fabric.agree(sleep, max)
+    own_step = partial(make_step, sleep=sleep, seed=fabric.rank)
 
     def alone() -> float:
         model = make_model(nbytes)
-        return _rate(fabric, make_step(model, make_sgd(model), sleep), seconds=seconds)
+        return _rate(fabric, own_step(model, make_sgd(model)), seconds=seconds)
 
     def wait_free() -> float:
         model = make_model(nbytes)
         with DistributedOptimizer(
             model, make_sgd(model), "adpsgd-waitfree"
         ) as optimizer:
-            return _rate(fabric, make_step(model, optimizer, sleep), seconds=seconds)
+            return _rate(fabric, own_step(model, optimizer), seconds=seconds)
 
     def ddp() -> float:
         model = make_ddp(make_model(nbytes))
-        return _rate(
-            fabric, make_step(model, make_sgd(model), sleep), steps=STRAGGLER_STEPS
-        )
+        return _rate(fabric, own_step(model, make_sgd(model)), steps=STRAGGLER_STEPS)
 
     variants = {"ideal": alone, "adpsgd-waitfree": wait_free, "ddp": ddp}
     samples: dict[str, list[float]] = {name: [] for name in variants}

@@ -85,6 +85,15 @@ def test_loop_benchmark_compares_the_wrapper_with_plain_pytorch(dsgd_bench):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("case", ["allreduce", "straggler"])
+def test_each_rank_of_a_loop_benchmark_has_its_own_batch(dsgd_bench, case):
+    options = f"--case {case} -m 4K -i 2"
+    process = dsgd_bench("bench", "loop", *options.split())
+    assert process.returncode == 0, process.stdout
+    assert "identical data" not in process.stdout
+
+
+@pytest.mark.slow
 def test_each_algorithm_does_the_work_of_its_peer(dsgd_bench):
     options = "-n 2 -m 8K --dtype float64 --models large -i 1"
     process = dsgd_bench("bench", "loop", "--case", "peers", *options.split())
