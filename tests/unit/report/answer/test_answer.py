@@ -1,6 +1,7 @@
 """The answer in plain words, on runs with given times."""
 
 from dataclasses import replace
+from functools import cache
 
 import pytest
 from msgspec import structs
@@ -339,12 +340,16 @@ def test_times_per_epoch_get_the_same_answer():
     assert overview.answer_tables[0].columns[0].unit == "seconds per epoch"
 
 
+@cache
+def read_sweep_trials(changes):
+    return [(x, trial_info(x, "sweep")) for x in read_study("sweep", changes).trials]
+
+
 def make_sweep_runs(seconds_of, *changes):
     """Return runs of the shipped sweep's trials, with the given times."""
-    study = read_study("sweep", changes)
     return [
-        replace(run, trial=trial_info(trial, "sweep"))
-        for trial in study.trials
+        replace(run, trial=info)
+        for trial, info in read_sweep_trials(changes)
         for run in make_runs("sgp", seconds_of(trial))
     ]
 

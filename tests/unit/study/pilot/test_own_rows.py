@@ -239,6 +239,7 @@ def test_a_written_rate_that_came_first_keeps_its_own_target(monkeypatch):
 
 
 @pytest.mark.usefixtures("limits")
+@pytest.mark.slow
 def test_each_swept_problem_has_the_pilot_that_it_has_alone():
     alone = calibrated(OWN, *SMALL, "problem.regularization=0.01")
     both = calibrated(OWN, *SMALL, "problem.regularization=0.02,0.01")
