@@ -150,7 +150,19 @@ def _convert_probe(probe: RingProbe, hosts: Sequence[str]) -> Probe:
             shortest = result.round_trips.get((first, second), inf)
             if first != second and 0 < seconds < shortest:
                 result.round_trips[first, second] = seconds
+    if len(set(Counter(hosts).values())) > 1:
+        return result._replace(rings=_cap_at_repeated_rate(result.rings))
     return result
+
+
+def _cap_at_repeated_rate(rings: list[Ring]) -> list[Ring]:
+    """Limit all rates to the highest one that two rings reach.
+
+    `combine_ranks` assumes that a host's messages overlap. If one of them is alone on
+    its link and happens to have the NIC to itself, that link is overrated.
+    """
+    limit = min(sorted(max(ring.values()) for ring in rings)[-2:])
+    return [{link: min(rate, limit) for link, rate in ring.items()} for ring in rings]
 
 
 def _is_valid(rates: Sequence[tuple[int, float]], ranks: int) -> bool:

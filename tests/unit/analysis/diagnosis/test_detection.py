@@ -200,3 +200,19 @@ def test_only_a_slow_nic_counts_among_unequal_rank_counts(placement, shares_nic,
     }
     runs = [replace(x, provenance=provenance) for x in Cluster(len(placement)).run(3)]
     assert summarize(runs) == (f"slow-link {slow}" if slow else "")
+
+
+def test_a_message_that_once_had_a_shared_nic_to_itself_makes_no_link_slow():
+    senders_and_mbits = [  # measured on healthy links of 100 Mbit/s
+        [(3, 66), (0, 99), (1, 50), (4, 55), (2, 66)],
+        [(2, 44), (3, 51), (4, 51), (0, 50), (1, 100)],
+        [(3, 98), (0, 99), (1, 49), (4, 50), (2, 67)],
+    ]
+    rings = [[[a, 1e6 * rate, 5e-5] for a, rate in x] for x in senders_and_mbits]
+    provenance = {
+        "hosts": list("abccd"),
+        "link_rates": [[3, 48e6], [0, 97e6], [1, 49e6], [4, 49e6], [2, 64e6]],
+        "ring_probe": {"rings": rings},
+    }
+    runs = [replace(x, provenance=provenance) for x in Cluster(5).run(4)]
+    assert summarize(runs) == ""
