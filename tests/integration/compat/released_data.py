@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "4929da95"
+LATEST = "58671c7d"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -43,6 +43,7 @@ TRACE_FORMATS = {
     "trace-14": 14,
     "4929da95": 14,
     "trace-15": 15,
+    "58671c7d": 15,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -58,6 +59,7 @@ CHECKPOINT_FORMATS = {
     "f86e01b3": 5,
     "e80bf62c": 5,
     "4929da95": 6,
+    "58671c7d": 7,
 }
 LONG_TRIAL_FORMATS = {
     "long-trials-0.4.0": 3,
@@ -162,6 +164,7 @@ RAISED_RULES = {
     "f86e01b3": {},
     "e80bf62c": {},
     "4929da95": {},
+    "58671c7d": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

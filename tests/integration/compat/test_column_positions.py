@@ -85,6 +85,7 @@ def test_new_settings_are_appended_in_the_order_of_their_releases(released, tmp_
         "f86e01b3",
         "e80bf62c",
         "4929da95",
+        "58671c7d",
     ],
 )
 def test_every_file_of_a_released_report_keeps_its_positions(release, tmp_path):

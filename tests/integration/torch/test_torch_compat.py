@@ -9,6 +9,7 @@ from safetensors import safe_open
 from safetensors.torch import load_file
 
 import dsgd_bench as db
+from dsgd_bench.cli import dispatch
 from dsgd_bench.compat import formats
 from dsgd_bench.problems.pytorch import state_dict
 from tests.integration.compat import interface, layout_samples, layouts
@@ -17,6 +18,7 @@ from tests.integration.compat.released_data import (
     read_interface,
     unpack,
 )
+from tests.integration.compat.sweep_protocols import WORKLOAD
 from tests.support.processes.rank_jobs import check_cases
 
 GATHERED = "gathered_sampler_states_resume"
@@ -76,3 +78,19 @@ def test_a_released_synthetic_trial_is_not_run_again(tmp_path, monkeypatch):
     before = {path: path.read_bytes() for path in Path().rglob("trace.h5")}
     db.simulate("synthetic.toml", results="results", progress=False)
     assert {path: path.read_bytes() for path in Path().rglob("trace.h5")} == before
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+def test_a_stored_pilot_of_a_workload_keeps_its_trials(
+    tmp_path, monkeypatch, capsys, no_figures
+):
+    monkeypatch.chdir(unpack("sweep-0.11.0", tmp_path))
+    before = {path: path.read_bytes() for path in Path().rglob("trace.h5")}
+    assert dispatch.main(["simulate", *WORKLOAD]) == 0
+    assert {path: path.read_bytes() for path in Path().rglob("trace.h5")} == before
+    printed = capsys.readouterr().out.splitlines()
+    names = {line.split()[1] for line in printed if line.startswith("FOM ")}
+    recorded = Path("workload.fom").read_text().splitlines()
+    assert recorded
+    assert {line.split()[1] for line in recorded} <= names

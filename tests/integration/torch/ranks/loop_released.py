@@ -1,4 +1,4 @@
-"""Checks that the stored loop states of 7fa615a9 and the sampler states resume."""
+"""Checks that the stored loop states and sampler states resume."""
 
 import itertools
 import tempfile
@@ -23,8 +23,13 @@ def load_ranks(name):
 
 
 def later_states_resume():
-    stored = load_ranks("loop-states-7fa615a9")[get_rank()]
-    assert stored.keys() == loop_states.LATER_CASES.keys()
+    resume_states("loop-states-7fa615a9", loop_states.LATER_CASES)
+    resume_states("loop-states-0.11.0", loop_states.CASES)
+
+
+def resume_states(fixture, cases):
+    stored = load_ranks(fixture)[get_rank()]
+    assert stored.keys() == cases.keys()
     for case, (state, expected) in stored.items():
         last_saved, result = loop_states.train(case, state)
         assert last_saved is state, f"{case} has repeated the steps before the state"
