@@ -11,8 +11,14 @@ from mpi4py import MPI
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, encoded_like
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
-from dsgd_bench.fabric.all_reduce_methods import ALL_LIBRARY, MIN_BYTES
+from dsgd_bench.fabric.all_reduce_methods import (
+    ALL_LIBRARY,
+    MIN_BYTES,
+    Methods,
+    create_fixed_table,
+)
 from dsgd_bench.fabric.mpi import all_reduce_choice
+from dsgd_bench.fabric.mpi.all_reduce import AllReduces
 from dsgd_bench.fabric.mpi.all_reduce_choice import VARIABLE, choose_all_reduces
 from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric
 from dsgd_bench.fabric.mpi.ring import LONG_PIECE_BYTES, SHORT_PIECE_BYTES, Ring
@@ -62,6 +68,26 @@ def test_concurrent_sums_complete_in_any_order(fabric):
         for x in vectors:
             np.testing.assert_array_equal(x, sum_draws(fabric.size, x.size))
     ring.close()
+
+
+def test_short_messages_carry_the_least_bytes_through_each_host_in_turn(fabric):
+    size, messages = fabric.size, []
+    ring = Ring(fabric.comm, [f"host{rank % 2}" for rank in range(size)])
+    comm = ring._comm
+
+    def send(values, target, tag):
+        messages.append((target, values.nbytes))
+        return comm.Isend(values, target, tag)
+
+    ring._comm = SimpleNamespace(Isend=send, Irecv=comm.Irecv, Free=comm.Free)
+    x = draw(fabric.rank, 10 * size * SHORT_PIECE_BYTES // 4)
+    fabric.until(ring.start_sum(x, SHORT_PIECE_BYTES).test)
+    ring.close()
+    targets, sizes = zip(*messages, strict=True)
+    assert sum(fabric.gather(sum(sizes))) == 2 * (size - 1) * x.nbytes
+    order = [*range(0, size, 2), *range(1, size, 2), 0]
+    assert set(targets) == {order[order.index(fabric.rank) + 1]}
+    assert 0.9 * SHORT_PIECE_BYTES < min(sizes) <= max(sizes) <= SHORT_PIECE_BYTES
 
 
 def test_an_overflow_in_the_ring_raises_no_warning(fabric):
@@ -167,6 +193,45 @@ def test_hosts_time_each_size_once_per_run_and_agree(fabric, monkeypatch):
     seconds, recorded = added.seconds["blocking"], fabric.all_reduce_provenance
     assert recorded["all_reduce"]["blocking"] == min(seconds, key=seconds.get)
     assert fabric.gather(recorded) == [recorded] * fabric.size
+
+
+@pytest.mark.parametrize("ring", ["ring", "ring of long messages"])
+def test_the_slowest_rank_decides_among_the_methods(fabric, monkeypatch, ring):
+    """The library's call is the fastest on all ranks but the first."""
+    seconds = {"library": 0.001 if fabric.rank else 0.009, ring: 0.002}
+    seconds |= {"at once": 0.003, "rotation": 0.004}
+    durations = []
+
+    def run(_all_reduces, _x, _kind, method):
+        durations.append(seconds.get(method, 0.005))
+
+    pretend_separate_hosts(fabric)
+    monkeypatch.setattr(all_reduce_choice, "_run", run)
+    monkeypatch.setattr(fabric, "now", lambda: sum(durations))
+    choose_all_reduces(fabric, 8 * MIN_BYTES)
+    table = fabric.all_reduces.table
+    assert [timing.nbytes // MIN_BYTES for timing in table.timings] == [1, 4, 16]
+    assert table.timings[0].seconds["blocking"]["library"] == pytest.approx(0.009)
+    x = np.zeros(MIN_BYTES, np.uint8)
+    assert fabric.all_reduces.find_methods(x) == (ring, ring, "at once")
+
+
+def test_each_kind_of_sum_takes_its_own_method(fabric, monkeypatch):
+    ring, piece_sizes = Ring(fabric.comm), []
+    start_sum = ring.start_sum
+
+    def record(x, piece_bytes):
+        piece_sizes.append(piece_bytes)
+        return start_sum(x, piece_bytes)
+
+    monkeypatch.setattr(ring, "start_sum", record)
+    table = create_fixed_table(Methods("ring", "ring of long messages"), "test")
+    all_reduces, x = AllReduces(fabric, fabric.comm, ring, table), np.ones(MIN_BYTES)
+    all_reduces.sum(x)
+    all_reduces.start_sum(x).wait()
+    all_reduces.close()
+    assert piece_sizes == [SHORT_PIECE_BYTES, LONG_PIECE_BYTES]
+    assert (x == fabric.size**2).all()
 
 
 def test_one_host_times_nothing(fabric):
