@@ -4,19 +4,20 @@
 .PHONY: test-kernels test-hiprtc test-nccl install-packages install-slurm install-iproute2
 .PHONY: install-simgrid install-chromium test-slurm test-hosts install-libraries
 .PHONY: test-libraries test-simgrid test-wheel test-page test-gpu fuzz chaos coverage
-.PHONY: install-rdma test-rdma
+.PHONY: install-rdma test-rdma test-sweep
 
 # Each pytest command is a target suite-NAME, which leaves the outcome and duration
-# of every case in build/tests. SAMPLE=1 reduces it to the cases that .ci/run runs.
+# of every case in build/tests. SAMPLE=1 reduces it to its cheap cases, as in .ci/run.
 REPORT = build/tests/$(MPI)-$(@:suite-%=%)$(if $(SAMPLE),-sample).xml
 SELECTION = $(if $(SAMPLE),--sample)
 PYTEST = $(BIN)/python -m pytest --junit-xml=$(REPORT) --color=no --continue-on-collection-errors $(SELECTION)
 LAUNCHER := $(if $(filter system,$(MPI)),,$(BIN)/)mpiexec
 MPIEXEC = $(LAUNCHER)
 
-# One worker more than cores, because many tests wait for their ranks.
+# One worker more than cores, because many tests wait for their ranks. In a sample, that
+# worker's imports would cost more than it gains.
 CORES := $(shell env -u OMP_NUM_THREADS nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-PARALLEL := -n $(shell expr $(CORES) + 1) --dist worksteal --timeout 600
+PARALLEL := -n $(if $(SAMPLE),$(CORES),$(shell expr $(CORES) + 1)) --dist worksteal --timeout 600
 
 # Otherwise hundreds of test processes would each compile the package.
 suite-%: export PYTHONDONTWRITEBYTECODE :=
@@ -55,7 +56,7 @@ suite-plain: $(QUICK_INSTALL)
 # Three ranks expose code that assumes a power of two.
 suite-mpi-core: install-minimal
 	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m core $(CONTRACTS) \
-	    tests/integration/mpi/test_fabric.py tests/integration/mpi/test_large_counts.py
+	    $(patsubst %,tests/integration/mpi/test_%.py,all_reduce fabric large_counts)
 
 suite-plain suite-mpi-core suite-numpy-ranks: SELECTION :=
 
@@ -72,6 +73,12 @@ suite-slow: install
 
 suite-cli-slow: install
 	$(PYTEST) $(PARALLEL) -m "not quick" tests/integration/cli
+
+test-sweep: install ## simulate the whole default sweep, and check that it has its estimates
+	$(call suites,sweep)
+
+suite-sweep: install
+	$(PYTEST) tests/integration/sweep
 
 suite-mpi-slow: install
 	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m "not (core or four_ranks)"

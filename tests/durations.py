@@ -18,10 +18,10 @@ from tests.support.paths import ROOT
 RECORD = Path(__file__).with_suffix(".json")
 
 LIMIT_SECONDS = {
-    "slow": 0.5,
-    "cli-slow": 8.0,
-    "torch": 1.0,
-    "kernels": 12.0,  # any case may be the one that waits for the compiler
+    "slow": 0.05,
+    "cli-slow": 1.0,
+    "mpi-slow": 0.3,
+    "torch": 0.3,
 }
 """Suite of .ci/suites.mk -> the duration above which a case is expensive.
 
@@ -58,15 +58,17 @@ def read_passed_cases(report: Path) -> Iterator[tuple[str, str, float]]:
     for case in ElementTree.parse(report).iter("testcase"):
         outcomes = {child.tag for child in case} & {"failure", "error", "skipped"}
         if "name" in case.attrib and not outcomes:  # an interrupted case has no name
-            file = case.attrib["classname"].replace(".", "/") + ".py"
-            yield file, case.attrib["name"], float(case.attrib["time"])
+            module, has_class, suffix = case.attrib["classname"].partition(".Test")
+            prefix = f"Test{suffix}::" if has_class else ""
+            file = module.replace(".", "/") + ".py"
+            yield file, prefix + case.attrib["name"], float(case.attrib["time"])
 
 
 def update(record: Durations, report: Path, limit: float) -> None:
     """Replace the entries of the cases that passed, and keep the others."""
     for file, case, seconds in read_passed_cases(report):
         if seconds > limit:
-            record.setdefault(file, {})[case] = round(seconds, 1)
+            record.setdefault(file, {})[case] = round(seconds, 2)
         else:
             record.get(file, {}).pop(case, None)
 
@@ -78,7 +80,7 @@ def without_removed_tests(record: Durations) -> Durations:
         path = ROOT / file
         source = path.read_text(encoding="utf-8") if path.exists() else ""
         for case, seconds in cases.items():
-            function = case.partition("[")[0]
+            function = case.partition("[")[0].rpartition("::")[2]
             if f"def {function}(" in source:
                 kept.setdefault(file, {})[case] = seconds
     return kept

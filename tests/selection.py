@@ -8,9 +8,11 @@ unmarked case, but only one per function on ranks, and one case of a function th
 only ``slow`` ones. It has no case marked ``exhaustive``, ``slurm`` or ``hosts``, and
 every case marked ``ci``. A loop over ``sweep(cases)`` runs every third case.
 
-The sample and ``make test`` omit the expensive cases in ``durations.json``, except for
-the groups below. After ``.ci/run`` or ``make test-all`` on a quiet machine, update that
-record with ``make durations``; only the latter finds cases that have become cheap.
+The quick tier has the cases of `SWEEP` that are not slow, so a new file in one of these
+folders enters it. Both it and the sample omit the expensive cases in
+``durations.json``, except for the groups below. After ``.ci/run`` or ``make test-all``
+on a quiet machine, update that record with ``make durations``; only the latter finds
+cases that have become cheap. The quick tier's own run adds no case to the record.
 """
 
 import os
@@ -30,79 +32,26 @@ TESTS = Path(__file__).resolve().parent
 SEED_VARIABLE = "DSGD_BENCH_TEST_SEED"
 """An integer that selects another sample."""
 
-QUICK = (
-    "algorithms/test_adpsgd_forms.py",
-    "algorithms/test_contracts.py",
-    "algorithms/test_dasgd.py",
-    "algorithms/test_end_to_end.py",
-    "algorithms/test_odsgd.py",
-    "algorithms/test_sgp.py",
+SWEEP = (
+    "algorithms",
     "integration/cli/test_run.py",
     "unit/algorithms",
-    "unit/analysis/metrics",
-    "unit/analysis/selection",
-    "unit/analysis/test_confirmation.py",
-    "unit/analysis/test_ties.py",
-    "unit/analysis/test_winners.py",
-    "unit/config/test_forms.py",
-    "unit/config/test_resolve.py",
-    "unit/config/test_reused_searches.py",
-    "unit/config/test_shipped_sweep.py",
-    "unit/exchanges/collective/test_bucketed_allreduce.py",
-    "unit/exchanges/gossip/test_push_sum.py",
-    "unit/exchanges/servers/test_parameter_server.py",
-    "unit/report/answer",
-    "unit/report/figures/key",
-    "unit/slowdowns",
-    "unit/study/pilot/test_own_rows.py",
-    "unit/study/ranks/test_rank_launcher.py",
-    "unit/study/stacked/test_search_table.py",
-    "unit/trace/test_reader.py",
-    "unit/trace/test_time_to_target.py",
-    "unit/trial/test_ballast.py",
-    "unit/trial/test_run.py",
-)
-"""The core algorithms, and the path from the command to the sweep's answer.
-
-These tests import no optional package except matplotlib.
-"""
-
-GUARDS = (
-    "integration/compat/test_formats.py",
-    "integration/compat/test_moved_names.py",
-    "integration/compat/test_public_interface.py",
-    "integration/compat/test_released_names.py",
-    "integration/compat/test_searched_sweep.py",
-    "meta",
-    "unit/compat",
-)
-"""Checks of the whole codebase, which CI runs however long they take."""
-
-SWEEP_COMMANDS = (
-    "integration/cli/test_confirm.py",
-    "integration/cli/test_first_result.py",
-    "integration/cli/test_first_study.py",
-    "integration/cli/test_help.py",
-    "integration/cli/test_rerun_disturbed.py",
-    "integration/cli/test_sweep.py",
-)
-"""The sweep's command-line tests, of which CI runs every case, whatever it costs."""
-
-SWEEP_UNITS = (
-    *QUICK,
-    "algorithms/test_damaged_transfers.py",
-    "algorithms/test_equal_trainings.py",
+    "unit/analysis",
+    "unit/api",
+    "unit/cli",
     "unit/config",
-    "unit/study/pilot",
-    "unit/study/reuse/test_stored_probes.py",
-    "unit/study/stacked",
-    "unit/study/submission",
-    "unit/study/test_form_probes.py",
-    "unit/trial/scoring",
+    "unit/exchanges",
+    "unit/fabric",
+    "unit/report",
+    "unit/slowdowns",
+    "unit/study",
+    "unit/trace",
+    "unit/trial",
 )
-"""The sweep's other tests, of which CI runs the cases up to `SWEEP_SECONDS`."""
+"""The path from the sweep's options to its answer, except for `BESIDE_SWEEP`.
 
-SWEEP_SECONDS = 2.0
+Their cheap cases form the quick tier, and import no optional package but matplotlib.
+"""
 
 EXTENSIONS = (
     "algorithms/compressed",
@@ -119,12 +68,52 @@ EXTENSIONS = (
 """The rivals and the tools beside the sweep, of which CI runs one case per function,
 unless it is slow."""
 
+BESIDE_SWEEP = (
+    *EXTENSIONS,
+    "algorithms/test_algorithm_mutants.py",
+    "algorithms/test_contract_mutants.py",
+    "algorithms/test_device.py",
+    "algorithms/test_own_update.py",
+    "algorithms/test_reforming.py",
+    "algorithms/test_resuming.py",
+    "unit/analysis/diagnosis",
+    "unit/analysis/expectations",
+    "unit/analysis/verification",
+    "unit/cli/commands",
+    "unit/config/validation",
+    "unit/fabric/gpu",
+    "unit/fabric/virtual",
+    "unit/report/html",
+    "unit/report/tables",
+    "unit/report/warnings",
+    "unit/study/ranks",
+    "unit/study/reuse",
+    "unit/study/submission",
+    "unit/trial/groups",
+)
+"""The tests within `SWEEP` that concern other features."""
+
+GUARDS = (
+    "integration/compat/test_formats.py",
+    "integration/compat/test_moved_names.py",
+    "integration/compat/test_public_interface.py",
+    "integration/compat/test_released_names.py",
+    "integration/compat/test_searched_sweep.py",
+    "meta",
+    "unit/compat",
+)
+"""Checks of the whole codebase, which CI runs however long they take."""
+
+SWEEP_SECONDS = 0.2
+"""Duration up to which CI also runs the sweep's expensive cases."""
+
 SELF_CONTAINED = ("integration/cli", "integration/compat")
 """The integration tests that need no ranks, root or extra packages."""
 
 CONTRACTS = "algorithms/test_contracts.py"
 CORE_FILES = (
     CONTRACTS,
+    "integration/mpi/test_all_reduce.py",
     "integration/mpi/test_fabric.py",
     "integration/mpi/test_large_counts.py",
 )
@@ -185,7 +174,7 @@ def is_within(path: Path, *names: str) -> bool:
 
 
 def is_quick_file(path: Path) -> bool:
-    return is_within(path, *QUICK)
+    return is_within(path, *SWEEP) and not is_within(path, *BESIDE_SWEEP)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -254,7 +243,6 @@ def add_derived_markers(item: pytest.Item) -> None:
         is_quick = False
     sizes = [marker.kwargs.get("min_size", 0) for marker in item.iter_markers("mpi")]
     applies = {
-        "ci": is_within(item.path, *SWEEP_COMMANDS),
         "contract": is_contract,
         "core": is_core and not is_slow and not is_marked(item, "one_rank"),
         "four_ranks": max(sizes, default=0) > 3,
@@ -273,7 +261,7 @@ def is_expensive(item: pytest.Item) -> bool:
 
 def is_affordable(item: pytest.Item) -> bool:
     """Return whether CI has time for a case; the sweep's cases get more."""
-    if is_within(item.path, *SWEEP_UNITS):
+    if is_quick_file(item.path):
         return recorded_seconds(item.nodeid) <= SWEEP_SECONDS
     return not is_expensive(item)
 

@@ -12,7 +12,10 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="there is no Git")
+pytestmark = [
+    pytest.mark.exhaustive,  # every case waits for a runner and its steps
+    pytest.mark.skipif(not shutil.which("git"), reason="there is no Git"),
+]
 
 INTERRUPTED_PLAN = """
 echo a >>out/ran; echo '2 passed, 0 failed, 1 skipped'

@@ -62,13 +62,10 @@ def collected_files(command):
 
 
 @pytest.mark.skipif(not shutil.which("make"), reason="there is no make")
-@for_both_tiers
-def test_every_test_file_runs_with_the_ranks_that_it_needs(tier, pytestconfig):
+def test_a_lane_runs_every_test_file_with_the_ranks_that_it_needs(pytestconfig):
     markers = {re.match(r"\w+", line)[0] for line in pytestconfig.getini("markers")}
     most_ranks = dict.fromkeys(ROOT.glob("tests/integration/gpu/test_*.py"), 0)
-    if "--all" not in tier:  # the emulated guest takes as long as all of CI
-        most_ranks |= dict.fromkeys(ROOT.glob("tests/integration/rdma/test_*.py"), 0)
-    for command in list_tier_commands(*tier):
+    for command in list_tier_commands("--all"):
         ranks = int(command[command.index("-n") + 1]) if "--with-mpi" in command else 0
         for file in collected_files(command):
             most_ranks[file] = max(ranks, most_ranks.get(file, 0))
@@ -82,6 +79,18 @@ def test_every_test_file_runs_with_the_ranks_that_it_needs(tier, pytestconfig):
             sizes = re.findall(r"pytest\.mark\.mpi\b(?:\(min_size=(\d+))?", text)
             needed = max((int(size or 1) for size in sizes), default=0)
             assert most_ranks.get(file, -1) >= needed, f"no suite runs {file}"
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="there is no make")
+def test_ci_has_its_essential_suites_and_a_lane_has_each_in_full():
+    def list_suites(*tier):
+        commands = " ".join(map(" ".join, list_tier_commands(*tier)))
+        return set(re.findall(r"/mpich-(\S+)\.xml", commands))
+
+    in_ci = {name.removesuffix("-sample") for name in list_suites()}
+    assert in_ci >= {"plain", "mpi-core", "slow", "sweep"}
+    assert in_ci >= {"mpi-slow", "torch", "gpu-aware", "slurm"}
+    assert in_ci <= list_suites("--all")
 
 
 @pytest.mark.skipif(not shutil.which("make"), reason="there is no make")
@@ -131,8 +140,8 @@ def test_emulated_gpus_cannot_skip_in_hosted_jobs_even_of_forks(monkeypatch):
 
 
 def test_selection_names_only_existing_paths_and_algorithms():
-    paths = *selection.SWEEP_UNITS, *selection.CORE_FILES
-    paths += selection.GUARDS + selection.SWEEP_COMMANDS + selection.EXTENSIONS
+    paths = selection.SWEEP + selection.BESIDE_SWEEP
+    paths += selection.GUARDS + selection.CORE_FILES
     assert not [path for path in paths if not (selection.TESTS / path).exists()]
     assert set(selection.CORE_ALGORITHMS) <= set(ALGORITHMS)
 
@@ -214,17 +223,17 @@ def test_only_the_sample_omits_expensive_cases(run_pytest, option, expected):
     assert re.findall(r"::test_(\S+)", done.stdout) == expected.split(), done
 
 
-def test_the_quick_tier_has_the_selection_the_answer_and_the_figures():
-    names = "analysis/selection", "report/answer", "report/figures/key"
-    folders = [selection.TESTS / "unit" / name for name in names]
-    for folder in folders:
-        assert any(map(selection.is_quick_file, folder.rglob("test_*.py"))), folder
-
-
-def test_the_sample_has_every_command_line_test_of_the_sweep():
-    files = [f"tests/{name}" for name in selection.SWEEP_COMMANDS]
-    command = sys.executable, "-m", "pytest", "--collect-only", "-q", "--sample"
-    assert re.search(r"^\d+ tests collected", output(*command, *files), re.MULTILINE)
+@pytest.mark.parametrize(
+    "folder",
+    [
+        *("unit/cli", "unit/config/overrides", "unit/config/cells", "unit/slowdowns"),
+        *("algorithms", "unit/exchanges/gossip", "unit/fabric", "unit/trial/scoring"),
+        *("unit/trace", "unit/analysis/selection", "unit/study/stacked", "unit/api"),
+        *("unit/report/answer", "unit/report/figures/key"),
+    ],
+)
+def test_a_new_test_file_for_the_sweep_is_in_the_quick_tier(folder):
+    assert selection.is_quick_file(selection.TESTS / folder / "test_new.py")
 
 
 def test_integration_tests_leave_the_wording_of_the_answer_to_the_unit_tests():

@@ -63,7 +63,7 @@ EXCHANGES = [
 ]
 """Algorithms and settings, with the exchanges that they run on helper threads."""
 
-IN_CI = "adpsgd-shared", "allreduce-bucketed", "dasgd"
+IN_CI = ("allreduce-bucketed",)
 
 
 @contextmanager

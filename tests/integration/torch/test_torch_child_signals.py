@@ -10,7 +10,6 @@ from tests.support.paths import ROOT
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.ci,
     pytest.mark.skipif(not hasattr(signal, "sigtimedwait"), reason="macOS lacks it"),
     pytest.mark.parametrize("method", ["forkserver", "spawn", "fork"]),
 ]

@@ -39,7 +39,6 @@ def Net(shape, classes):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # in each launch, every rank imports PyTorch
-@pytest.mark.ci
 def test_trains_module_from_file_on_two_ranks(dsgd_bench):
     pytest.importorskip("torch", reason="PyTorch is an extra, and not installed here")
     (dsgd_bench.folder / "net.py").write_text(NET)

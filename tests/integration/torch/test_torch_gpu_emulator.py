@@ -29,6 +29,6 @@ CHECKS = (
 )
 
 
-@pytest.mark.parametrize(("ranks", "check"), check_cases(1, CHECKS, ci=CHECKS))
+@pytest.mark.parametrize(("ranks", "check"), check_cases(1, CHECKS))
 def test_emulator(gpu_job, ranks, check):
     gpu_job(ranks, "gpu_emulator_checks").check(check)

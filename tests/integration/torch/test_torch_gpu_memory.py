@@ -31,7 +31,7 @@ CHECKS = (
 
 @pytest.mark.parametrize(
     ("ranks", "check"),
-    check_cases(2, CHECKS, ci=["allreduce", "adpsgd", "osgp", "dasgd"]),
+    check_cases(2, CHECKS),
 )
 def test_peak_memory(gpu_job, ranks, check):
     if check.startswith("pinned") and emulated_cuda.is_cuda_build():

@@ -41,8 +41,7 @@ FOLDER = Path("results/tiny")
 
 SEEDS = [
     0,
-    *(pytest.param(x, marks=[pytest.mark.slow, pytest.mark.ci]) for x in range(1, 4)),
-    *(pytest.param(x, marks=pytest.mark.slow) for x in range(4, 12)),
+    *(pytest.param(x, marks=pytest.mark.slow) for x in range(1, 12)),
 ]
 
 

@@ -39,7 +39,7 @@ PROBED_STUDY = STUDY.replace("0.002 }", "0.002, parameters = 100_000 }")
 PROBED_STUDY += "forms = { accumulation = [1, 2], probe = true }\n"
 
 SEQUENCES = [
-    pytest.param(0, STUDY, marks=pytest.mark.ci, id="plain-0"),
+    pytest.param(0, STUDY, id="plain-0"),
     pytest.param(1, STUDY, id="plain-1"),
     pytest.param(2, PROBED_STUDY, id="probed-2"),
 ]
@@ -167,7 +167,6 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed, text):
 
 
 @pytest.mark.slow
-@pytest.mark.ci
 @pytest.mark.parametrize(
     "options", [[], ["--until-significant=2"], ["--confirm"]], ids=str
 )
