@@ -192,8 +192,13 @@ class SixteenBitFormat:
 
     def round(self, x: Array) -> None:
         """Round `x` to this format, in place."""
-        self.pack(x)
-        self.unpack(x)
+        if x.size <= HEAD_ELEMENTS:  # `pack` and `unpack` would each copy it
+            encoded = encoded_like(x)
+            self.encode(x, encoded)
+            self.decode(encoded, x)
+        else:
+            self.pack(x)
+            self.unpack(x)
 
 
 @np.errstate(over="ignore", invalid="ignore")

@@ -37,6 +37,9 @@ from dsgd_bench.fabric.virtual.varying_bandwidth import available_fractions
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec, Operation
 from dsgd_bench.spec.trial import SlowLinksSpec
 
+MAX_CACHED_ROUTES = 2**16
+"""Limit on the cache of routes, whose number is quadratic in the number of ranks."""
+
 Times = NDArray[np.float64]
 """Seconds for each rank."""
 
@@ -117,6 +120,7 @@ class FlowInterconnect(Interconnect):
     def _reset_rank_state(self) -> None:
         """Create the links and caches that belong to one set of ranks."""
         self._pair_links: dict[tuple[int, int], Link] = {}
+        self._routes: dict[tuple[int, int], list[Link]] = {}
         self._loads: dict[str, tuple[list[RoundLoad], float]] = {}
         self._times: dict[tuple[str, float], tuple[Times, Times]] = {}
         self._plans: dict[tuple[Collective, float], list[CollectivePlan]] = {}
@@ -183,7 +187,12 @@ class FlowInterconnect(Interconnect):
         return [link for link in links if link is not None]
 
     def _send(self, source: int, target: int, nbytes: float, at: float) -> Flow:
-        return self.flow_driver.send(self.route(source, target), nbytes, at)
+        route = self._routes.get((source, target))
+        if route is None:
+            route = self.route(source, target)
+            if len(self._routes) < MAX_CACHED_ROUTES:
+                self._routes[source, target] = route
+        return self.flow_driver.send(route, nbytes, at)
 
     def message(
         self, source: int, target: int, nbytes: float, now: float

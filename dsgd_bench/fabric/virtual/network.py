@@ -217,12 +217,13 @@ class Interconnect:
         self._update = size_on_wire * per_byte(idle), size_on_wire * per_byte(busy)
         self.models_update_cost = idle > 0.0 or bool(spec.update.codecs)
         self._collectives: dict[tuple[Collective, float], CollectiveCost] = {}
+        self._rank_costs: dict[tuple[Collective, float, int], tuple[float, float]] = {}
         self._setup_ends_at: float | None = None
 
     def among(self, ranks: Sequence[int]) -> Self:
         """Return the network of some ungrouped `ranks`, which keep their links."""
         part = copy.copy(self)
-        part.size, part._collectives = len(ranks), {}
+        part.size, part._collectives, part._rank_costs = len(ranks), {}, {}
         part.nodes = [self.nodes[rank] for rank in ranks]
         part.ports = part._rank_ports = [self.ports[rank] for rank in ranks]
         # the collectives number their nodes without gaps
@@ -397,12 +398,18 @@ class Interconnect:
         """
         if self.size == 1:
             return 0.0, 0.0
+        if cost := self._rank_costs.get((kind, nbytes, rank)):
+            return cost
         latency = float(self._fastest_algorithm(kind, 0.0, now).seconds[rank])
         if kind == "all-reduce":  # its latency is measured end to end
             latency = max(latency, self.spec.allreduce.seconds)
             latency += self._remaining_setup_seconds(now)
         payload_seconds = self._payload_seconds(kind, nbytes, rank, now)
-        return max(payload_seconds, self._library_limit_seconds(kind, nbytes)), latency
+        cost = max(payload_seconds, self._library_limit_seconds(kind, nbytes)), latency
+        has_fixed_bandwidth = (kind, nbytes) in self._collectives
+        if has_fixed_bandwidth and not self.spec.allreduce.setup_seconds:
+            self._rank_costs[kind, nbytes, rank] = cost
+        return cost
 
     def _remaining_setup_seconds(self, now: float) -> float:
         """Return the rest of the one-time setup, which the first all-reduce starts."""

@@ -128,6 +128,7 @@ class Scheduler:
         self._longest_sleep = 0.0
         self._parked: dict[greenlet, str] = {}
         self._ranks: list[Task] = []
+        self._idle_helpers: list[tuple[Task, list[Callable[[], None]]]] = []
         self._finished: set[int] = set()
         self.collectives: dict[int, CollectiveState] = {}
         self.mailboxes: dict[int, list[MatchingQueues]] = {}
@@ -163,6 +164,10 @@ class Scheduler:
                 if task:
                     task.throw(GreenletExit)
             raise
+        finally:
+            while self._idle_helpers:  # a suspended greenlet is never collected
+                helper, _ = self._idle_helpers.pop()
+                helper.switch()  # it ends, since it has no work
         return results
 
     def _loop(self) -> None:
@@ -339,6 +344,23 @@ class Scheduler:
         self.schedule(self.time, task)
         return task
 
+    def spawn_helper(self, work: Callable[[], None]) -> greenlet:
+        """Act like `spawn`, but reuse an idle greenlet, since a new one is costly."""
+        if not self._idle_helpers:
+            return self.spawn(partial(self._run_helper, [work]))
+        task, inbox = self._idle_helpers.pop()
+        inbox.append(work)
+        self.schedule(self.time, task)
+        return task
+
+    def _run_helper(self, inbox: list[Callable[[], None]]) -> None:
+        with np.errstate(all="ignore"):  # divergence shows in the loss
+            while inbox:
+                inbox.pop()()  # an exception here ends the whole simulation
+                if not self.strict:  # strict mode identifies a thread by its greenlet
+                    self._idle_helpers.append((getcurrent(), inbox))
+                    self.yield_to_next()
+
 
 class _InCall:
     """Context manager in which RMA operations that target a rank make progress."""
@@ -384,14 +406,13 @@ class HelperGreenlet:
         self._running = True
 
         def run() -> None:
-            with np.errstate(all="ignore"):  # divergence shows in the loss
-                work()  # an exception here ends the whole simulation
+            work()
             self._running = False
             self._world.notify_helper_finished(self._rank)
             if self._joiner is not None:
                 self._world.wake(self._joiner)
 
-        task = self._world.spawn(run)
+        task = self._world.spawn_helper(run)
         if self._world.strict:
             self._world.unflushed.helpers[task] = self
 

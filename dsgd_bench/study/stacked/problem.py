@@ -65,6 +65,7 @@ class StackedProblem(ProblemExtras):
             self._rules.append((slice(start, stop), rule))
             start = stop
         self._has_momentum = any(run.momentum for run in runs)
+        self._is_plain = all(run.lr == 1.0 and not run.momentum for run in runs)
         self._rates = np.array([[run.lr] for run in runs], self.dtype)
         self._gradient = np.zeros(self.dimension, self.dtype)
         self._velocities = np.zeros((trial.ranks, self.dimension), self.dtype)
@@ -84,7 +85,7 @@ class StackedProblem(ProblemExtras):
     ) -> float:
         """Write the steps of all runs into `out`."""
         indices = [batches.indices(self._step) for batches in self._batches[self._rank]]
-        gradients = self._gradient.reshape(self._shape)
+        gradients = (out if self._is_plain else self._gradient).reshape(self._shape)
         self.inner.gradients(
             x.reshape(self._shape), np.array(indices)[self._seed_of_run], gradients
         )
@@ -93,7 +94,7 @@ class StackedProblem(ProblemExtras):
             g, velocity = self._gradient, self._velocities[self._rank]
             for part, rule in self._rules:
                 updates.update(out[part], g[part], velocity[part], rule, self._scratch)
-        else:
+        elif not self._is_plain:
             np.multiply(gradients, self._rates, out=out.reshape(self._shape))
         if ready is not None:
             ready(slice(0, self.dimension))
