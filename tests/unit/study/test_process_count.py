@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from dsgd_bench.host import environment, provenance
+from dsgd_bench.host import environment, parallel, provenance
 from dsgd_bench.study import plan, process_count, simulation
 from dsgd_bench.study.process_count import LIMIT_VARIABLE, choose_processes
 from tests.support.studies.trial_folders import tiny_study
@@ -22,7 +22,7 @@ def cost(monkeypatch):
     monkeypatch.setattr(provenance, "usable_cores", lambda: 64)
     monkeypatch.setattr(environment, "available_memory", lambda: 100 * plan.GIB)
     monkeypatch.setattr(process_count, "count_blas_threads", lambda: 1)
-    monkeypatch.setattr(process_count, "_measure_peak_bytes", lambda: 0)
+    monkeypatch.setattr(parallel, "measure_peak_bytes", lambda: 0)
     return replace(estimate, memory=plan.GIB)
 
 
@@ -55,7 +55,7 @@ def test_the_cores_limit_the_processes(cost, monkeypatch, cores, variables, expe
     [([1, 1, 20, 20, 20], 0, 2), ([1, 90], 0, 1), ([1] * 5, 15, 3), ([1], 0, 1)],
 )
 def test_the_largest_trials_fit_together(cost, monkeypatch, sizes, peak, expected):
-    monkeypatch.setattr(process_count, "_measure_peak_bytes", lambda: peak * plan.GIB)
+    monkeypatch.setattr(parallel, "measure_peak_bytes", lambda: peak * plan.GIB)
     costs = [replace(cost, memory=size * plan.GIB) for size in sizes]
     assert choose_processes(costs) == expected
 
