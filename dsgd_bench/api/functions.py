@@ -13,6 +13,7 @@ from msgspec import structs
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench import config
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
@@ -44,6 +45,7 @@ __all__ = [
 ]
 
 
+@run_cache.enabled()
 def run(
     study: AnyStudy,
     *,
@@ -128,6 +130,7 @@ def run(
     return results_of(outcome, resolved)
 
 
+@run_cache.enabled()
 def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     study: AnyStudy,
     *,
@@ -200,16 +203,18 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
         outcome = simulate_with_progress(
             resolved, Path(results), jobs, silent=not progress, is_command=True
         )
-    _simulate_seeds(resolved, outcome.folder, progress=progress)
+    _simulate_seeds(resolved, outcome.folder, progress=progress, jobs=jobs)
     return results_of(outcome, resolved)
 
 
-def _simulate_seeds(study: Study, folder: Path, *, progress: bool) -> None:
+def _simulate_seeds(
+    study: Study, folder: Path, *, progress: bool, jobs: int | None = None
+) -> None:
     """Store the seeds for a sweep's speedups; other studies do not load that code."""
     if any(trial.protocol for trial in study.trials):
         from dsgd_bench.api.simulated_seeds import simulate_after_study
 
-        simulate_after_study(study, folder, silent=not progress)
+        simulate_after_study(study, folder, silent=not progress, max_processes=jobs)
 
 
 def load(

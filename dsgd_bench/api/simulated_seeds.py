@@ -4,6 +4,7 @@ import math
 import shlex
 import time
 from collections.abc import Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,12 +12,13 @@ from msgspec import structs
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench import report
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
 from dsgd_bench.compat import formats
 from dsgd_bench.config import identity, inputs, problem_rule
 from dsgd_bench.errors import DsgdError, TraceError
-from dsgd_bench.host import environment
+from dsgd_bench.host import environment, parallel
 from dsgd_bench.io import input_files, printing
 from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
@@ -28,7 +30,6 @@ from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.stacked import seeds as stacked_seeds
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import seed_record
-from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.seed_record import SeedRecord
 
 SEEDS = 32
@@ -53,13 +54,28 @@ class _Task(NamedTuple):
     throughput_error: float
 
 
+class _Simulation(NamedTuple):
+    """A trial that simulates the seeds of several tasks, with its estimated cost."""
+
+    trial: Trial
+    tasks: list[_Task]
+    seconds: float
+    nbytes: int
+
+
 def count_seeds() -> int:
     """Return the number of seeds to simulate."""
     count = environment.read_integer(SEEDS_VARIABLE)
     return SEEDS if count is None else count
 
 
-def simulate_after_study(study: Study, folder: Path, *, silent: bool = False) -> None:
+def simulate_after_study(
+    study: Study,
+    folder: Path,
+    *,
+    silent: bool = False,
+    max_processes: int | None = None,
+) -> None:
     """Store the seeds that a sweep's answer lacks, once all its trials have ended."""
     if count_seeds() < 2 or not any(trial.protocol for trial in study.trials):
         return
@@ -81,7 +97,13 @@ def simulate_after_study(study: Study, folder: Path, *, silent: bool = False) ->
             limit = min(limit, end - time.time() - REPORT_SECONDS)
         plugins = {name for trial in study.trials for name in trial.sources}
         try:
-            simulate_missing(answer, limit=limit, plugins=plugins, silent=silent)
+            simulate_missing(
+                answer,
+                limit=limit,
+                plugins=plugins,
+                silent=silent,
+                max_processes=max_processes,
+            )
         except TraceError as error:  # the measured answer does not need the seeds
             printing.print_stderr(f"dsgd-bench: {error}")
 
@@ -92,10 +114,12 @@ def simulate_missing(
     limit: float = math.inf,
     plugins: Collection[str] = (),
     silent: bool = False,
+    max_processes: int | None = None,
 ) -> None:
     """Store the seeds that an answer lacks, unless that takes over `limit` seconds.
 
     Only the `plugins` that the caller has loaded are run, and none from the results.
+    Without `max_processes`, the cores and the memory alone limit the processes.
 
     Raises
     ------
@@ -106,27 +130,33 @@ def simulate_missing(
     if count < 2:
         return
     with threadpool_limits(1):
-        tasks = _plan_tasks(answer, set(plugins))
-        if not tasks:
+        simulations = _group_tasks(_plan_tasks(answer, set(plugins)), count)
+        if not simulations:
             return
-        distinct = {task.simulated.to_json(): task.simulated for task in tasks}
-        seconds = sum(
-            stacked_seeds.estimate_seconds(trial, count) for trial in distinct.values()
+        processes = parallel.count_processes(
+            max_processes or len(simulations), [each.nbytes for each in simulations]
         )
+        cpu_seconds = sum(simulation.seconds for simulation in simulations)
+        seconds = max(cpu_seconds / processes, simulations[0].seconds)
+        finished = [False] * len(simulations)
         if seconds <= limit:
             if not silent:
                 printing.print_stderr(
                     f"simulating {count} seeds for the speedups; about"
                     f" {format_roughly(seconds)}"
                 )
-            tasks = _run_tasks(tasks, count, time.monotonic() + limit)
-    for task in tasks:
-        _store(task.folder, DEFERRED)
-    if tasks:
+            deadline = time.monotonic() + limit
+            calls = [partial(_simulate, each, count, deadline) for each in simulations]
+            finished = parallel.run_tasks(calls, processes)
+    for simulation, has_finished in zip(simulations, finished, strict=True):
+        if not has_finished:
+            for task in simulation.tasks:
+                _store(task.folder, DEFERRED)
+    if not all(finished):
         words = ["dsgd-bench", "report", str(answer.folder), "--estimate"]
         printing.print_stderr(
-            f"the speedups need about {format_roughly(seconds)} of simulation on one"
-            f" core; run it outside any job: {shlex.join(words)}"
+            f"the speedups need about {format_roughly(cpu_seconds)} of simulation on"
+            f" one core; run it outside any job: {shlex.join(words)}"
         )
 
 
@@ -159,7 +189,7 @@ def _plan_tasks(answer: StudyReport, plugins: set[str]) -> list[_Task]:
 
 def _plan_task(folder: TrialFolder, run: RunMetrics, plugins: set[str]) -> _Task | str:
     """Return a run's task, or else its obstacle, with a field for the row's name."""
-    trace = open_trace(folder.trace)
+    trace = run_cache.read_trace(folder.trace)
     trial = trace.trial
     if obstacle := stacked_seeds.find_obstacle(trial):
         return obstacle
@@ -180,28 +210,37 @@ def _plan_task(folder: TrialFolder, run: RunMetrics, plugins: set[str]) -> _Task
     return _Task(folder, simulated, stacked_seeds.measure_throughput_error(trace))
 
 
-def _run_tasks(tasks: Sequence[_Task], count: int, deadline: float) -> list[_Task]:
-    """Store the record of each task, and return those that the deadline has cut off."""
+def _group_tasks(tasks: Sequence[_Task], count: int) -> list[_Simulation]:
+    """Return the distinct simulations of the tasks, the longest first."""
+    groups: dict[str, list[_Task]] = {}
+    for task in tasks:
+        groups.setdefault(task.simulated.to_json(), []).append(task)
+    simulations = []
+    for group in groups.values():
+        trial = group[0].simulated
+        seconds = stacked_seeds.estimate_seconds(trial, count)
+        nbytes = stacked_seeds.estimate_bytes(trial, count)
+        simulations.append(_Simulation(trial, group, seconds, nbytes))
+    return sorted(simulations, key=lambda simulation: -simulation.seconds)
+
+
+def _simulate(simulation: _Simulation, count: int, deadline: float) -> bool:
+    """Store the record of each task; return False if the deadline has cut it off."""
     seeds = range(stacked_seeds.FIRST_SEED, stacked_seeds.FIRST_SEED + count)
-    records: dict[str, SeedRecord] = {}
-    for index, task in enumerate(tasks):
-        key = task.simulated.to_json()
-        try:
-            if key not in records:
-                records[key] = stacked_seeds.simulate_seeds(
-                    task.simulated, seeds, deadline
-                )
-        except stacked_seeds.OutOfTime:
-            return list(tasks[index:])
-        except Exception as error:  # noqa: BLE001 (the measured answer must still appear)
-            kind = task.simulated.algorithm.kind
-            printing.print_stderr(f"dsgd-bench: simulating {kind} failed: {error}")
-            records[key] = SeedRecord(obstacle="their simulation failed")
+    if time.monotonic() > deadline:
+        return False
+    try:
+        record = stacked_seeds.simulate_seeds(simulation.trial, seeds, deadline)
+    except stacked_seeds.OutOfTime:
+        return False
+    except Exception as error:  # noqa: BLE001 (the measured answer must still appear)
+        kind = simulation.trial.algorithm.kind
+        printing.print_stderr(f"dsgd-bench: simulating {kind} failed: {error}")
+        record = SeedRecord(obstacle="their simulation failed")
+    for task in simulation.tasks:
         error_of_run = task.throughput_error
-        _store(
-            task.folder, structs.replace(records[key], throughput_error=error_of_run)
-        )
-    return []
+        _store(task.folder, structs.replace(record, throughput_error=error_of_run))
+    return True
 
 
 def _store(folder: TrialFolder, record: SeedRecord) -> None:

@@ -46,6 +46,7 @@ def report_outcome(
     *,
     mllog: bool,
     output: OutputMode = PIPED_OUTPUT,
+    max_processes: int | None = None,
 ) -> int:
     """Report the available results and the failures; return the exit status."""
     from dsgd_bench import report
@@ -61,7 +62,7 @@ def report_outcome(
     if has_results and not outcome.stopped and any(x.protocol for x in study.trials):
         from dsgd_bench.api.simulated_seeds import simulate_after_study
 
-        simulate_after_study(study, outcome.folder)
+        simulate_after_study(study, outcome.folder, max_processes=max_processes)
     study_report = (
         report.read_report(
             outcome.folder,

@@ -391,9 +391,8 @@ def _add_finished(
             raise TraceError(f"it does not belong to the trial defined in {folder.job}")
         # A damaged trace can break summarizing, whether or not it passes verification.
         with translate_errors(path), np.errstate(all="ignore"):
-            verified = verify_trace(trace)
-            cached = run_cache.find(path)
-            run = cached.metrics if cached else summarize(trace)
+            verified = run_cache.analyze(verify_trace, trace)
+            run = run_cache.analyze(summarize, trace)
             load = None if run.failures else servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
@@ -493,12 +492,12 @@ def _add_from_job_file(
 
 def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
     """Return a trial's trace, or the error that prevented opening it."""
-    if cached := run_cache.find(folder.trace):
-        return cached.trace
     try:
-        if not folder.trace.exists() and not user_loop.is_incomplete(folder):
+        if user_loop.is_incomplete(folder):
+            return user_loop.open_any_trace(folder.trace)
+        if not folder.trace.exists():
             raise TraceError("the file does not exist")
-        return user_loop.open_any_trace(folder.trace)
+        return run_cache.read_trace(folder.trace)
     except DsgdError as error:
         return error
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.omission_reason import OmissionReason
@@ -197,11 +198,9 @@ class StudyOutcome:
             display.ended(trial, result.reason)
 
     def _describe_finished(self, trial: Trial) -> str:
-        from dsgd_bench.trace.reader import open_trace  # loads HDF5
-
         path = self.places.of(trial).trace
         with suppress(TraceError):  # the report names an unreadable trace
-            if trial.trains and open_trace(path).status == "diverged":
+            if trial.trains and run_cache.read_trace(path).status == "diverged":
                 return "diverged"
         return "finished"
 

@@ -1,6 +1,7 @@
 """The ``report`` command: tables, figures and an HTML page from results."""
 
 import argparse
+from contextlib import nullcontext
 from pathlib import Path
 
 from dsgd_bench.cli.arguments import (
@@ -67,18 +68,20 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the tables of results folders, and write their report."""
+    from dsgd_bench.analysis import run_cache
     from dsgd_bench.config import report_settings
     from dsgd_bench.host.processes import interrupt_on_signals
     from dsgd_bench.report import read_report
 
     settings = report_settings.read_changes(arguments.set)
-    study_report = read_report(*arguments.results, settings=settings)
-    if arguments.estimate:
-        from dsgd_bench.api.simulated_seeds import simulate_missing
-
-        for study in study_report.studies:
-            simulate_missing(study.selected)
+    with run_cache.enabled() if arguments.estimate else nullcontext():
         study_report = read_report(*arguments.results, settings=settings)
+        if arguments.estimate:
+            from dsgd_bench.api.simulated_seeds import simulate_missing
+
+            for study in study_report.studies:
+                simulate_missing(study.selected)
+            study_report = read_report(*arguments.results, settings=settings)
     study_status = study_report.status()
     output = OutputMode.choose(arguments)
     print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from dsgd_bench.analysis import run_cache
 from dsgd_bench.api.sequential_testing import run_until_significant
 from dsgd_bench.cli.arguments import (
     Subparsers,
@@ -116,6 +117,12 @@ def execute(arguments: argparse.Namespace) -> int:
             )
         environment.limit_threads()
         return _run_in_job(arguments)
+    return _launch_and_report(arguments)
+
+
+@run_cache.enabled()
+def _launch_and_report(arguments: argparse.Namespace) -> int:
+    """Run the study on new ranks."""
     with collection_paused():
         from dsgd_bench.cli.preloading_display import PreloadingDisplay
         from dsgd_bench.study import allocation, runner
@@ -269,7 +276,7 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
             confirm=arguments.confirm,
         )
         # Plotting many trials can be slow.
-        with rank_process.heartbeat_only_watchdog(fabric):
+        with rank_process.heartbeat_only_watchdog(fabric), run_cache.enabled():
             if fabric.rank == 0:
                 output = OutputMode.choose(arguments, in_job=True)
                 code = report_outcome(

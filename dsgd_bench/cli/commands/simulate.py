@@ -157,7 +157,9 @@ def execute(arguments: argparse.Namespace) -> int:
         study, run_all, arguments.until_significant, confirm=arguments.confirm
     )
     output = OutputMode.choose(arguments)
-    return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
+    return report_outcome(
+        outcome, study, mllog=arguments.mllog, output=output, max_processes=arguments.j
+    )
 
 
 def _print_duration(study: "Study") -> None:

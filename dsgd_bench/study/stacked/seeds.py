@@ -33,6 +33,7 @@ from dsgd_bench.trace import merging
 from dsgd_bench.trace.reader import Trace
 from dsgd_bench.trace.seed_record import SeedRecord
 from dsgd_bench.trial.budget import step_limits
+from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
 
 FIRST_SEED = search_runs.FIRST_SEARCH_SEED - 10**5
 """The seeds are above those of every study, and below those of the searches."""
@@ -45,6 +46,9 @@ BLOCKS = 8
 
 EVALUATIONS = 10
 """Typical number of evaluations of one seed's model."""
+
+STACK_VECTORS = 5
+"""Vectors of a rank beyond its algorithm's, for the evaluation and for messages."""
 
 
 class OutOfTime(Exception):  # noqa: N818 (it reports no fault)
@@ -176,6 +180,15 @@ def estimate_seconds(simulated: Trial, seeds: int) -> float:
     step = stacks * overhead + simulated.compute.accumulation * arithmetic
     evaluations = seeds * EVALUATIONS * durations.estimate_evaluation(simulated)
     return _count_steps(simulated) * step + evaluations
+
+
+def estimate_bytes(simulated: Trial, seeds: int) -> int:
+    """Return the memory of the vectors of `simulate_seeds`, roughly."""
+    problem = problems.make_for(simulated)
+    model_bytes = problem.dimension * problem.dtype.itemsize
+    stack_bytes = min(seeds * model_bytes, stacked_runs.MAX_STACK_BYTES)
+    vectors = memory_demand(simulated).vectors + STACK_VECTORS
+    return simulated.ranks * vectors * max(stack_bytes, model_bytes)
 
 
 def simulate_seeds(

@@ -23,7 +23,8 @@ def test_a_report_reads_no_cached_trace_again(path, monkeypatch):
         run_cache.preload(path)
         monkeypatch.setattr(Trace, "__init__", None)
         assert read_report(path.parent).format_body(80, is_full=True) == expected
-    assert run_cache.find(path) is None
+    with pytest.raises(TypeError):  # the cache has ended, so it calls `__init__`
+        run_cache.read_trace(path)
 
 
 def test_a_changed_file_is_read_again(path):

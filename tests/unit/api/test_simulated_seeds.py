@@ -1,7 +1,10 @@
 """The simulation and storage of the seeds for a sweep's speedups."""
 
 import json
+import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -10,16 +13,28 @@ from msgspec import structs
 import dsgd_bench as db
 from dsgd_bench.api import simulated_seeds
 from dsgd_bench.cli import dispatch
+from dsgd_bench.host.parallel import LIMIT_VARIABLE
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report import read_report
 from dsgd_bench.study.stacked import seeds as stacked_seeds
 from dsgd_bench.trace import seed_record
+from dsgd_bench.trace.reader import Trace
 from tests.integration.compat.seed_records import CHANGES
 
 pytestmark = pytest.mark.slow
 
 FOLDER = Path("results/sweep")
 COMMAND = "simulate", "sweep", "-j1", *(f"--set={change}" for change in CHANGES)
+
+WITH_TWO_PROCESSES = f"""
+import os
+import dsgd_bench as db
+from dsgd_bench.host import parallel
+
+parallel.count_cores = lambda: 2
+os.register_at_fork(after_in_parent=lambda: print("forked", flush=True))
+db.simulate(db.read_study("sweep", {CHANGES}), results="forked", jobs=2, progress=False)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -83,6 +98,38 @@ def test_the_api_simulates_the_seeds_and_replaces_a_damaged_record():
     assert read_report(FOLDER).studies[0].verdicts[-1].estimate is None
     db.simulate(db.read_study("sweep", CHANGES), progress=False)
     assert read_report(FOLDER).studies[0].verdicts[-1].estimate.seeds == 6
+
+
+def test_a_command_reads_each_trace_once(monkeypatch):
+    paths, read = [], Trace.__init__
+
+    def read_and_count(trace, path):
+        paths.append(path)
+        read(trace, path)
+
+    monkeypatch.setattr(Trace, "__init__", read_and_count)
+    assert dispatch.main(COMMAND) == 0
+    assert read_winner()["estimate_seeds"] == 6
+    assert sorted(paths) == sorted(FOLDER.glob("*/trace.h5"))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")
+def test_forked_processes_store_the_same_seeds():
+    shutil.copytree("results", "forked")
+    assert dispatch.main(COMMAND) == 0
+    process = subprocess.run(
+        [sys.executable, "-c", WITH_TWO_PROCESSES],
+        env=os.environ | {LIMIT_VARIABLE: "2"},
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=True,
+    )
+    assert process.stdout == "forked\n"
+    records = sorted(FOLDER.glob("*/seeds.json"))
+    assert len(records) > 1
+    for path in records:
+        assert Path("forked", *path.parts[1:]).read_bytes() == path.read_bytes()
 
 
 def test_a_newer_record_is_named_and_kept():
