@@ -19,6 +19,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io import files
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.network import DEFAULT_PRESET, get_preset
 from dsgd_bench.spec.trial import (
@@ -50,7 +51,7 @@ class Simulations:
         """Return a result, which is computed only once."""
         path = self._folder / f"{name}.json"
         if not path.exists():
-            path.write_text(json.dumps(compute()))
+            files.write_text(path, json.dumps(compute()))  # other processes read it
         return json.loads(path.read_text())
 
     def count_epochs(self, trial: Trial, runs: Sequence[RunSettings]) -> list[float]:

@@ -4,7 +4,8 @@
 
 The sweep has ResNet-50's size and gradient time, and a critical batch of 25,600 at 32
 per rank. Its probes choose each row's form, which then gets the median of three seeds
-from `stacked_times`. FOLDER keeps the simulations, so the program resumes.
+from `stacked_times`. FOLDER keeps the simulations, so the program resumes. The sizes
+are simulated in parallel.
 """
 
 import argparse
@@ -12,17 +13,18 @@ import csv
 import math
 from collections.abc import Iterator
 from functools import partial
-from itertools import product
 from pathlib import Path
 
 import numpy as np
 from msgspec.structs import replace
 from result_files import DATA, FIGURES, Row, markdown, read_rows
 from stacked_times import Simulations, queue_broadcasts
+from threadpoolctl import threadpool_limits
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells.protocols import FIRST_SEED
+from dsgd_bench.host import parallel
 from dsgd_bench.report.figures import drawing, output_file, style
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.machine import Machine
@@ -36,6 +38,9 @@ FILE = "reference/sweep-scaling.csv"
 NODES, RANKS_PER_NODE, GIGABITS = (2, 4, 8, 16, 32, 64), 4, (100, 10)
 MAX_DASGD_RANKS = 64
 """On more ranks, the formula expects it to need over 14 times all-reduce's samples."""
+
+BYTES_PER_RANK = 2**22
+"""Rough memory of a simulated rank, which limits the sizes that run at a time."""
 
 SEEDS = range(FIRST_SEED, FIRST_SEED + 3)
 
@@ -104,6 +109,16 @@ def measure(gigabits: int, trial: Trial, simulations: Simulations) -> dict[str, 
     return row
 
 
+def measure_size(nodes: int, folder: Path) -> list[dict[str, object]]:
+    """Return the rows of one size, at every rate."""
+    simulations = Simulations(folder)
+    return [
+        measure(gigabits, trial, simulations)
+        for gigabits in GIGABITS
+        for trial in list_trials(gigabits, nodes, folder)
+    ]
+
+
 def find_fastest(rows: list[Row]) -> dict[str, dict[str, dict[int, float]]]:
     """Return the seconds of the fastest form, by panel, line and number of ranks."""
     panels: dict[str, dict[str, dict[int, float]]] = {}
@@ -156,12 +171,13 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--nodes", type=int, nargs="+", default=NODES)
     arguments = parser.parse_args()
-    simulations = Simulations(arguments.folder)
-    rows = [
-        measure(gigabits, trial, simulations)
-        for nodes, gigabits in product(arguments.nodes, GIGABITS)
-        for trial in list_trials(gigabits, nodes, arguments.folder)
-    ]
+    sizes = sorted(set(arguments.nodes), reverse=True)  # the longest task first
+    tasks = [partial(measure_size, nodes, arguments.folder) for nodes in sizes]
+    task_bytes = [nodes * RANKS_PER_NODE * BYTES_PER_RANK for nodes in sizes]
+    with threadpool_limits(1):
+        processes = parallel.count_processes(len(tasks), task_bytes)
+        measured = parallel.run_tasks(tasks, processes)
+    rows = [row for rows_of_size in reversed(measured) for row in rows_of_size]
     with (DATA / FILE).open("w", encoding="utf-8") as file:
         writer = csv.DictWriter(file, rows[0], lineterminator="\n")
         writer.writeheader()
