@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dsgd_bench.analysis import run_cache
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, undisturbed_fraction
 from dsgd_bench.analysis.unlike_jobs import MESSAGE, find_slower_jobs
@@ -23,6 +22,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.spec.tuning import TOLERANCE
 from dsgd_bench.trace import trials
+from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trace.safe_read import translate_errors
 
 if TYPE_CHECKING:
@@ -72,9 +72,9 @@ class ProbeFault(NamedTuple):
 
 def read_probe(folder: TrialFolder) -> Probe:
     """Read a finished probe, or raise a `TraceError` if it has no usable steps."""
-    trace = run_cache.read_trace(folder.trace)
+    trace = open_trace(folder.trace)
     with translate_errors(folder.trace):
-        run = run_cache.analyze(summarize, trace)
+        run = summarize(trace)
         workers = trace.trial.ranks - run.trial.servers
         end = trace.trial.budget.steps or 0
         steps, gradients, updates = (

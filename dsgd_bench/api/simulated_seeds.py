@@ -189,8 +189,8 @@ def _plan_tasks(answer: StudyReport, plugins: set[str]) -> list[_Task]:
 
 def _plan_task(folder: TrialFolder, run: RunMetrics, plugins: set[str]) -> _Task | str:
     """Return a run's task, or else its obstacle, with a field for the row's name."""
-    trace = run_cache.read_trace(folder.trace)
-    trial = trace.trial
+    digest = run_cache.read_digest(folder.trace)
+    trial = digest.trial
     if obstacle := stacked_seeds.find_obstacle(trial):
         return obstacle
     if not plugins.issuperset(trial.sources):
@@ -207,7 +207,7 @@ def _plan_task(folder: TrialFolder, run: RunMetrics, plugins: set[str]) -> _Task
             return "the seeds of {name} cannot be simulated together"
     except DsgdError:
         return "the data has changed, or cannot be read here"
-    return _Task(folder, simulated, stacked_seeds.measure_throughput_error(trace))
+    return _Task(folder, simulated, digest.throughput_error)
 
 
 def _group_tasks(tasks: Sequence[_Task], count: int) -> list[_Simulation]:

@@ -20,6 +20,7 @@ from threadpoolctl import ThreadpoolController
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment, processes, provenance
+from dsgd_bench.host.garbage import trim_heap
 
 MAX_CORES_OUTSIDE_JOB = 4
 """Cores that are used on a host that others may share, such as a login node."""
@@ -126,6 +127,7 @@ def _share_tasks(tasks: Sequence[Callable[[], T]], children: int) -> dict[int, T
     results: dict[int, T] = {}
     replies = []
     with ExitStack() as cleanup:
+        trim_heap()
         gc.freeze()  # a collection would copy all the pages that the processes share
         cleanup.callback(gc.unfreeze)
         with suppress(OSError):  # the user's limit of processes or open files

@@ -16,9 +16,9 @@ from dsgd_bench.analysis import (
     size_sweeps,
 )
 from dsgd_bench.analysis.aggregation import row_without_trace, summarize
-from dsgd_bench.analysis.metrics import servers
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.analysis.metrics.trace_digest import TraceDigest
 from dsgd_bench.analysis.probe_checks import ProbeChecker, ProbeFault
 from dsgd_bench.analysis.selection.folder import (
     LATEST,
@@ -30,7 +30,6 @@ from dsgd_bench.analysis.selection.folder import (
     separate_repeated_seeds,
 )
 from dsgd_bench.analysis.standard.advice.rows import confirms_advice
-from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config.identity import has_earlier_rule, trial_id
 from dsgd_bench.config.standard import own_model
@@ -221,10 +220,13 @@ def collect(
     answers = AnswerKeys(latest.trials.values())
     for trial in latest.current:
         state = trial.outcome
-        trace = _try_open_trace(trial)
+        digest = _try_read_digest(trial) if state == TrialOutcome.FINISHED else None
+        trace = digest if isinstance(digest, TraceDigest) else _try_open_trace(trial)
         study_folder, fabric = trial.path.parent, _detect_fabric(trial, trace)
         loop = user_loop.is_user_loop(trial)
-        settings = trace.trial if isinstance(trace, Trace) else trials.read_trial(trial)
+        settings = (
+            trials.read_trial(trial) if isinstance(trace, DsgdError) else trace.trial
+        )
         # Trials that ran again in other words must not count as further repeats.
         wording = settings and settings.benchmark and settings.benchmark.definition
         settings = latest.trials.get(trial, settings)
@@ -238,9 +240,9 @@ def collect(
             state = TrialOutcome.FAILED  # a killed script leaves no marker file
         collected.states[trial] = state
         collected.ids[trial] = found[trial]
-        if state == TrialOutcome.FINISHED:
-            _add_finished(collected, trial, trace)
-        elif state == TrialOutcome.FAILED:
+        if digest is not None:
+            _add_finished(collected, trial, digest)
+        elif state == TrialOutcome.FAILED and not isinstance(trace, TraceDigest):
             _add_crashed(collected, trial, trace)
         elif state == TrialOutcome.OMITTED and settings:
             collected.omitted.append((settings, trial.omission))
@@ -368,9 +370,9 @@ def _add_missing_trials(studies: list[CollectedTrials]) -> None:
                 known.update(study.missing)
 
 
-def _detect_fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
+def _detect_fabric(folder: TrialFolder, trace: Trace | TraceDigest | DsgdError) -> str:
     """Return a trial's fabric from its trace, falling back on its job file."""
-    if isinstance(trace, Trace):
+    if not isinstance(trace, DsgdError):
         return trace.fabric
     if known := read_fabric(folder.trace):
         return known
@@ -381,19 +383,14 @@ def _detect_fabric(folder: TrialFolder, trace: Trace | DsgdError) -> str:
 
 
 def _add_finished(
-    collected: CollectedTrials, folder: TrialFolder, trace: Trace | DsgdError
+    collected: CollectedTrials, folder: TrialFolder, digest: TraceDigest | DsgdError
 ) -> None:
     path = folder.trace
     try:
-        if isinstance(trace, DsgdError):
-            raise trace
-        if trial_id(trace.trial) != collected.ids[folder]:
+        if isinstance(digest, DsgdError):
+            raise digest
+        if trial_id(digest.trial) != collected.ids[folder]:
             raise TraceError(f"it does not belong to the trial defined in {folder.job}")
-        # A damaged trace can break summarizing, whether or not it passes verification.
-        with translate_errors(path), np.errstate(all="ignore"):
-            verified = run_cache.analyze(verify_trace, trace)
-            run = run_cache.analyze(summarize, trace)
-            load = None if run.failures else servers.server_load(trace)
     except DsgdError as error:
         problem = " ".join(str(error).split())
         if isinstance(error, AccessError):
@@ -403,6 +400,7 @@ def _add_finished(
         collected.states[folder] = TrialOutcome.UNREADABLE
         _add_from_job_file(collected, folder, status="unreadable", reason=problem)
         return
+    run = digest.metrics
     if _exclude_if_duplicate(collected, folder, run.trial.id):
         return
     if run.status == "crashed":  # the trace overrides the folder's marker file
@@ -413,9 +411,9 @@ def _add_finished(
         )
     collected.rows.append(replace(run, seed_record=seed_record.read(folder)))
     collected.traces[run.trial.id] = path
-    collected.verified.append(verified)
-    if load is not None:
-        collected.loads.append(load)
+    collected.verified.append(digest.verified)
+    if digest.load is not None:
+        collected.loads.append(digest.load)
         collected.load_ids.append(run.trial.id)
 
 
@@ -490,14 +488,22 @@ def _add_from_job_file(
     )
 
 
+def _try_read_digest(folder: TrialFolder) -> TraceDigest | DsgdError:
+    """Return the digest of a finished trial's trace, or the error that prevents it."""
+    try:
+        if not folder.trace.exists():
+            raise TraceError("the file does not exist")
+        return run_cache.read_digest(folder.trace)
+    except DsgdError as error:
+        return error
+
+
 def _try_open_trace(folder: TrialFolder) -> Trace | DsgdError:
     """Return a trial's trace, or the error that prevented opening it."""
     try:
-        if user_loop.is_incomplete(folder):
-            return user_loop.open_any_trace(folder.trace)
-        if not folder.trace.exists():
+        if not folder.trace.exists() and not user_loop.is_incomplete(folder):
             raise TraceError("the file does not exist")
-        return run_cache.read_trace(folder.trace)
+        return user_loop.open_any_trace(folder.trace)
     except DsgdError as error:
         return error
 

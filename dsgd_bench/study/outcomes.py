@@ -200,7 +200,7 @@ class StudyOutcome:
     def _describe_finished(self, trial: Trial) -> str:
         path = self.places.of(trial).trace
         with suppress(TraceError):  # the report names an unreadable trace
-            if trial.trains and run_cache.read_trace(path).status == "diverged":
+            if trial.trains and run_cache.read_status(path) == "diverged":
                 return "diverged"
         return "finished"
 

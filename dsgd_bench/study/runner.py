@@ -225,7 +225,7 @@ def _share_round(
 
     def process_and_read(job: Job) -> bool:
         has_ended = process(job)
-        if has_ended and rounds.may_be_confirmed(job.trial):
+        if has_ended:
             # After the round, the helpers would be idle during the reading.
             run_cache.preload(outcome.places.of(job.trial).trace)
         return has_ended

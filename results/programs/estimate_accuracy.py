@@ -27,6 +27,7 @@ import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TargetMetrics
+from dsgd_bench.analysis.metrics.step_time import measure_throughput_error
 from dsgd_bench.api.simulated_seeds import SEEDS_VARIABLE
 from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
@@ -71,7 +72,7 @@ def simulate_runs(folder: Path, draws: int) -> Runs:
         for run in drawn.rows:
             condition, record = rows[run.trial.config_id]
             path = drawn.traces[run.trial.id]
-            error = stacked_seeds.measure_throughput_error(open_trace(path))
+            error = measure_throughput_error(open_trace(path))
             record = structs.replace(record, throughput_error=error)
             for index, epochs in zip(indices, train(path, run, indices), strict=True):
                 seeded_run = replace(with_epochs(run, epochs), seed_record=record)

@@ -4,6 +4,7 @@ The time per step is a mean over the whole run rather than a median of the steps
 because some algorithms communicate in only some of their steps.
 """
 
+import math
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -19,6 +20,9 @@ from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
     from dsgd_bench.trace.reader import Trace
+
+THROUGHPUT_BLOCKS = 8
+"""Number of parts of a run whose step times give the error of its throughput."""
 
 SKIPPED_STEPS = 1
 """Initial steps that are skipped, in addition to warm-up, because they may not wait."""
@@ -134,3 +138,17 @@ def nic_traffic_ratio(trace: "Trace") -> float | None:
     _, first_on_node = np.unique(node_indices(trace), return_index=True)
     counted = nic_bytes[first_on_node].sum()  # the ranks of a node read one counter
     return float(payload_fraction(trace.provenance) * counted / sent)
+
+
+def measure_throughput_error(trace: "Trace") -> float:
+    """Return the relative standard error of a run's time per sample, by batch means."""
+    is_worker = trace["serves"] != 1
+    ends = (trace["start"] + trace["duration"])[is_worker]
+    workers = len(ends)
+    round_ends = np.sort(ends[np.isfinite(ends)])[workers - 1 :: workers]
+    rounds = np.diff(round_ends, prepend=0.0)
+    if len(rounds) < 2:
+        return 1.0
+    blocks = np.array_split(rounds, min(THROUGHPUT_BLOCKS, len(rounds)))
+    means = [block.mean() for block in blocks]
+    return float(np.std(means, ddof=1) / np.mean(means) / math.sqrt(len(means)))

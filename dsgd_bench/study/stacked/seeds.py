@@ -30,7 +30,6 @@ from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.trace import merging
-from dsgd_bench.trace.reader import Trace
 from dsgd_bench.trace.seed_record import SeedRecord
 from dsgd_bench.trial.budget import step_limits
 from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
@@ -40,9 +39,6 @@ FIRST_SEED = search_runs.FIRST_SEARCH_SEED - 10**5
 
 NOMINAL_SECONDS = 0.001
 """Gradient time of a synchronous algorithm, whose samples do not depend on it."""
-
-BLOCKS = 8
-"""Number of parts of a run whose step times give the error of its throughput."""
 
 EVALUATIONS = 10
 """Typical number of evaluations of one seed's model."""
@@ -234,16 +230,3 @@ def simulate_seeds(
         staleness=float(staleness.mean()) if staleness.size else None,
         bytes_out=float(sent / traces[0]["steps_done"][is_worker].sum()),
     )
-
-
-def measure_throughput_error(trace: Trace) -> float:
-    """Return the relative standard error of a run's time per sample, by batch means."""
-    is_worker = trace["serves"] != 1
-    ends = (trace["start"] + trace["duration"])[is_worker]
-    workers = len(ends)
-    round_ends = np.sort(ends[np.isfinite(ends)])[workers - 1 :: workers]
-    rounds = np.diff(round_ends, prepend=0.0)
-    if len(rounds) < 2:
-        return 1.0
-    means = [block.mean() for block in np.array_split(rounds, min(BLOCKS, len(rounds)))]
-    return float(np.std(means, ddof=1) / np.mean(means) / math.sqrt(len(means)))

@@ -136,7 +136,7 @@ class Pilot:
         from dsgd_bench.analysis.standard.hours import derivation, prediction
 
         try:
-            run = run_cache.read_run(self._places.of(pilot).trace)
+            run = run_cache.read_digest(self._places.of(pilot).trace).metrics
         except TraceError:
             return math.inf
         group, target = RunGroup((run,)), self._find_target(pilot, run)

@@ -1,4 +1,4 @@
-"""The cache of traces changes no report, and keeps nothing outdated or too large."""
+"""The cache of traces changes no report, and keeps nothing outdated."""
 
 import pytest
 
@@ -24,18 +24,12 @@ def test_a_report_reads_no_cached_trace_again(path, monkeypatch):
         monkeypatch.setattr(Trace, "__init__", None)
         assert read_report(path.parent).format_body(80, is_full=True) == expected
     with pytest.raises(TypeError):  # the cache has ended, so it calls `__init__`
-        run_cache.read_trace(path)
+        run_cache.read_digest(path)
 
 
 def test_a_changed_file_is_read_again(path):
     with run_cache.enabled():
-        assert run_cache.read_run(path) is run_cache.read_run(path)
+        assert run_cache.read_digest(path) is run_cache.read_digest(path)
         path.write_bytes(path.read_bytes()[1:])
         with pytest.raises(TraceError):
-            run_cache.read_run(path)
-
-
-def test_a_large_trace_is_not_kept(path, monkeypatch):
-    monkeypatch.setattr(run_cache, "MAX_BYTES", 8)
-    with run_cache.enabled():
-        assert run_cache.read_run(path) is not run_cache.read_run(path)
+            run_cache.read_digest(path)
