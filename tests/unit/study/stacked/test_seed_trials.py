@@ -15,6 +15,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     TimingMetrics,
     TrafficMetrics,
 )
+from dsgd_bench.analysis.metrics.step_time import measure_throughput_error
 from dsgd_bench.config import read_study
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec
 from dsgd_bench.study import simulation
@@ -151,6 +152,4 @@ def test_the_error_of_the_throughput_is_that_of_the_mean_of_eight_blocks():
     starts = durations.cumsum(axis=1) - durations
     trace = {"serves": np.array([0, 0, 1]), "start": starts, "duration": durations}
     deviation = sqrt(8 / 7)
-    assert seeds.measure_throughput_error(trace) == pytest.approx(
-        deviation / 2 / sqrt(8)
-    )
+    assert measure_throughput_error(trace) == pytest.approx(deviation / 2 / sqrt(8))
