@@ -31,4 +31,5 @@ def test_all_reduce_has_the_rivals_of_the_default_sweep():
     dropping = [t for t in trials if t.algorithm.settings.get("drop_stragglers")]
     accumulating = [t for t in trials if t.compute.accumulation > 1]
     assert {trial.ranks for trial in dropping} == {4, 8, 16}
-    assert {trial.slowdown.kind for trial in accumulating} == {"heavy-tailed"}
+    conditions = {(t.slowdown.kind, t.slowdown.links.bandwidth) for t in accumulating}
+    assert conditions == {("heavy-tailed", 0), ("none", 2.5e9)}
