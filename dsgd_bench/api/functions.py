@@ -110,6 +110,8 @@ def run(
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
     with_gpus = add_job_gpus(machine_spec)
     resolved = measure_on_gpus(resolved, with_gpus)
+    if ranks is None:
+        resolved = _fit_to_gpus(resolved, with_gpus)
     resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
     resolved = use_job_gpus(resolved, with_gpus)
     resolved = throttle.with_throttle(resolved, machine_spec)
@@ -255,6 +257,20 @@ def load(
     if settings:
         _ = loaded.report  # raises here if they do not apply
     return loaded
+
+
+def _fit_to_gpus(study: Study, machine: Machine) -> Study:
+    """Return a sweep without the default sizes at which ranks would share a GPU."""
+    from dsgd_bench.study import gpu_fit
+
+    if not (gpu_fit.uses_gpus(study) and gpu_fit.has_default_sizes(study)):
+        return study
+    limit = gpu_fit.find_limit(study.trials[0], machine)
+    sizes, reason = gpu_fit.fit_sizes(study, limit)
+    if not sizes:
+        return study
+    printing.print_stderr(f"dsgd-bench: {reason}")
+    return read_study(study, {"study.ranks": sizes})
 
 
 def _calibrate(

@@ -283,6 +283,11 @@ def count_gpus() -> int:
         ) from None
 
 
+def list_gpus() -> list[str]:
+    """Return the PCI bus ID of each visible GPU, without creating a context on any."""
+    return [str(cupy.cuda.Device(number).pci_bus_id) for number in range(count_gpus())]
+
+
 def _check_cuda_driver() -> None:
     """Reject a driver for an older major version of CUDA than CuPy's."""
     runtime = cupy.cuda.runtime

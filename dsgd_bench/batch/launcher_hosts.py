@@ -1,7 +1,10 @@
 """The hosts that ``mpiexec`` takes from a host file, PBS, LSF or Grid Engine."""
 
 import os
+import re
+from collections import Counter
 from collections.abc import Callable
+from itertools import cycle
 from pathlib import Path
 
 from dsgd_bench.io import files
@@ -9,9 +12,6 @@ from dsgd_bench.spec.machine import UNSET, Machine
 
 Slots = list[tuple[str, int]]
 """Host names, each with the number of consecutive ranks that it takes."""
-
-HOST_OPTIONS = {"f", "H", "host", "hosts", "hostfile", "machinefile", "rankfile"}
-"""The options of ``mpiexec`` that name hosts, without their dashes."""
 
 PLACEMENT_OPTIONS = ("-N", "--nodes", "-ppn", "-perhost", "-npernode", "--map-by")
 """Prefixes of launcher options with which a machine file places the ranks itself."""
@@ -23,8 +23,17 @@ def _read_rows(path: str) -> list[list[str]]:
 
 
 def _read_node_file(path: str) -> Slots:
-    """Count one rank per line, since MPI libraries read further slots differently."""
-    return [(words[0].partition(":")[0], 1) for words in _read_rows(path)]
+    return [_read_entry(" ".join(words)) for words in _read_rows(path)]
+
+
+def _split_entries(text: str) -> Slots:
+    return [_read_entry(entry) for entry in text.split(",")]
+
+
+def _read_entry(text: str) -> tuple[str, int]:
+    """Read ``node1``, ``node1:8`` or ``node1 slots=8``."""
+    count = re.search(r"(?:^[^\s:]+:|\sslots=)([0-9]{1,6})\b", text)
+    return re.split(r"[\s:]", text)[0], int(count[1]) if count else 1
 
 
 def _read_grid_engine_file(path: str) -> Slots:
@@ -55,30 +64,45 @@ HOST_VARIABLES: dict[str, Callable[[str], Slots]] = {
 }
 """The variables that give ``mpiexec`` its hosts, by precedence, with their readers."""
 
+HOST_OPTIONS: dict[str, Callable[[str], Slots]] = {
+    "f": _read_node_file,
+    "hostfile": _read_node_file,
+    "machinefile": _read_node_file,
+    "H": _split_entries,
+    "host": _split_entries,
+    "hosts": _split_entries,
+    "rankfile": lambda _: [],  # it places each rank itself
+}
+"""The options of ``mpiexec`` that name hosts, without their dashes, and the readers."""
+
 
 def has_host_list(machine: Machine) -> bool:
     """Return whether a variable or an option of the launcher names the hosts."""
-    return _has_host_option(machine) or bool(_find_variables(machine))
+    return bool(_find_lists(machine))
 
 
-def lists_one_host(machine: Machine, ranks: int) -> bool:
-    """Return whether a list of hosts is known to put the first `ranks` on one host."""
-    variables = _find_variables(machine)
-    if _has_host_option(machine) or not variables:
-        return False
-    name, value = next(iter(variables.items()))
+def place_ranks(machine: Machine, ranks: int, per_node: int = 0) -> tuple[int, ...]:
+    """Return the ranks on each listed host that gets any; empty if that is unknown.
+
+    The hosts fill their slots in turn, or take `per_node` ranks each if that is given.
+    """
     try:
-        slots = HOST_VARIABLES[name](value)
+        read, value = _find_lists(machine)[0]
+        slots = [(host, count) for host, count in read(value) if count > 0]
     except (OSError, ValueError):  # the launcher reports it
-        return False
+        return ()
     if has_placement_option(machine):
-        return len({host for host, _ in slots}) == 1
-    used, placed = set(), 0
-    for host, count in slots:
-        if placed < ranks and count:
-            used.add(host)
-            placed += count
-    return len(used) == 1
+        return (ranks,) if len(dict(slots)) == 1 else ()
+    if per_node:
+        slots = [(host, per_node) for host in dict(slots)]
+    placed: Counter[str] = Counter()
+    remaining = ranks
+    for host, count in cycle(slots):
+        placed[host] += min(count, remaining)
+        remaining -= count
+        if remaining <= 0:
+            break
+    return tuple(placed.values())
 
 
 def has_placement_option(machine: Machine) -> bool:
@@ -86,12 +110,16 @@ def has_placement_option(machine: Machine) -> bool:
     return any(option.startswith(PLACEMENT_OPTIONS) for option in machine.launcher[1:])
 
 
-def _has_host_option(machine: Machine) -> bool:
-    options = [word for word in machine.launcher[1:] if word.startswith("-")]
-    return any(word.lstrip("-").partition("=")[0] in HOST_OPTIONS for word in options)
-
-
-def _find_variables(machine: Machine) -> dict[str, str]:
+def _find_lists(machine: Machine) -> list[tuple[Callable[[str], Slots], str]]:
+    """Return the reader and the value of each list of hosts, by precedence."""
+    found = []
+    words = machine.launcher[1:]
+    for word, following in zip(words, (*words[1:], ""), strict=False):
+        name, _, value = word.lstrip("-").partition("=")
+        if word.startswith("-") and name in HOST_OPTIONS:
+            found.append((HOST_OPTIONS[name], value or following))
     variables = os.environ | machine.default_env
-    values = {name: variables.get(name, "") for name in HOST_VARIABLES}
-    return {name: value for name, value in values.items() if value not in ("", UNSET)}
+    for name, read in HOST_VARIABLES.items():
+        if variables.get(name, "") not in ("", UNSET):
+            found.append((read, variables[name]))
+    return found

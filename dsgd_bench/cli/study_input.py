@@ -5,8 +5,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli import benchmark_options, node_options, size_option
-from dsgd_bench.cli.job_fit import skip_oversized
+from dsgd_bench.cli import benchmark_options, job_fit, node_options, size_option
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -42,7 +41,8 @@ def read_study_and_machine(
 
     machine = read_machine(arguments)
     study = _load_study(arguments, (), node_sizes)
-    if fit_job and (reason := skip_oversized(arguments, study, machine, node_sizes)):
+    reason = fit_job and job_fit.skip_oversized(arguments, study, machine, node_sizes)
+    if reason:
         if warn:
             printing.print_stderr(f"dsgd-bench: {reason}")
         study = _load_study(arguments, (), node_sizes)
@@ -55,8 +55,11 @@ def read_study_and_machine(
     if getattr(arguments, "ranks", None):
         study = config.select_ranks(study, arguments.ranks)
     costs = plan.check(study, machine)
+    sharing = job_fit.describe_shared_gpus(arguments, study, machine)
     if warn:
         warn_about_short_budgets(costs)
+    if warn and sharing:
+        printing.print_stderr(f"dsgd-bench: warning: {sharing}")
     return study, machine
 
 
@@ -147,6 +150,7 @@ def _complete_study(study: "Study", arguments: argparse.Namespace) -> "Study":
         machine = requested_gpus.add_job_gpus(machine)
     if arguments.nodes_of != "network":
         study = requested_gpus.measure_on_gpus(study, machine)
+        study = job_fit.fit_to_gpus(arguments, study, machine)
     fitted = message_fit.fit_to_model(study)
     if fitted is not study and not environment.launcher_rank():
         printing.print_stderr(f"dsgd-bench: {message_fit.describe_change(fitted)}")

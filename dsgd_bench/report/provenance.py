@@ -20,6 +20,7 @@ VOLATILE_KEYS = (
     "slurm_nodes",
     "kernel_id",  # changes with each boot
     "known_bugs",
+    "planned_nodes",  # has its own warning
     "transport_why",
     "gpus",  # one entry per rank; the GPU model is under "gpu"
     "held_out_samples",  # a property of the problem

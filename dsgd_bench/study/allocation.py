@@ -10,6 +10,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from dsgd_bench.batch import job_env, launcher_hosts
+from dsgd_bench.batch.slurm import allocated_gpus
 from dsgd_bench.config import nodes
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, provenance
@@ -146,6 +147,27 @@ def check_ranks_per_node(study: Study, machine: Machine) -> None:
         )
 
 
+def count_job_gpus(machine: Machine) -> int:
+    """Return the GPUs on each node of the enclosing Slurm job; 0 if that is unknown."""
+    sizes = batch_allocation(machine)
+    if not (sizes and allocated_gpus.is_in_slurm_job()):
+        return 0
+    return allocated_gpus.count_per_node(len(sizes), sum(sizes))
+
+
+def needs_own_gpus(trial: Trial) -> bool:
+    """Return whether a trial times its gradients on GPUs, so that sharing matters."""
+    return trial.compute.device == "cuda" and trial.compute.mode == "measured"
+
+
+def _list_slots(trial: Trial, machine: Machine) -> tuple[int, ...]:
+    """Return the ranks that each node of the batch job offers to a trial."""
+    sizes = batch_allocation(machine)
+    gpus = count_job_gpus(machine) if needs_own_gpus(trial) else 0
+    with_own_gpus = tuple(min(size, gpus) for size in sizes)
+    return with_own_gpus if trial.mpi_ranks <= sum(with_own_gpus) else sizes
+
+
 def placement_options(trial: Trial, machine: Machine) -> list[str]:
     """Return the launcher options that put the ranks of a trial on its nodes.
 
@@ -158,17 +180,27 @@ def placement_options(trial: Trial, machine: Machine) -> list[str]:
         return []
     if Path(program).name == "srun":
         return _srun_options(trial, machine)
-    if trial.nodes <= 1 or requested_tasks():
+    if not (per_node := _choose_ranks_per_node(trial, machine)):
         return []
     family = launch.mpi_family(launch.find_launcher(program, sys.executable))
     if family in ("mpich", "intel"):
-        return ["-ppn", str(trial.ranks_per_node)]
-    # Open MPI takes one --map-by, which an oversubscribed launch already has.
-    if family == "openmpi" and not launch.oversubscribes_cores(
-        trial.mpi_ranks, machine
-    ):
-        return ["--map-by", f"ppr:{trial.ranks_per_node}:node"]
-    return []
+        return ["-ppn", str(per_node)]
+    return ["--map-by", f"ppr:{per_node}:node"] if family == "openmpi" else []
+
+
+def _choose_ranks_per_node(trial: Trial, machine: Machine) -> int:
+    """Return the ranks that ``mpiexec`` must be told to put on a node, or else 0."""
+    if trial.nodes:
+        return trial.ranks_per_node if trial.nodes > 1 and not requested_tasks() else 0
+    if launcher_hosts.has_host_list(machine):
+        ranks, per_node = trial.mpi_ranks, machine.ranks_per_node
+        layout = launcher_hosts.place_ranks(machine, ranks, per_node)
+        return per_node if layout and max(layout) <= per_node else 0
+    slots, count = _list_slots(trial, machine), count_launched_nodes(trial, machine)
+    if len(slots) <= 1 or slots == requested_tasks() or not count:
+        return 0
+    unit = trial.ranks_per_worker
+    return unit * math.ceil(trial.mpi_ranks / count / unit)
 
 
 def _srun_options(trial: Trial, machine: Machine) -> list[str]:
@@ -177,8 +209,9 @@ def _srun_options(trial: Trial, machine: Machine) -> list[str]:
         return [f"--nodes={trial.nodes}"]
     if any(option.startswith(SRUN_LAYOUT_OPTIONS) for option in machine.launcher):
         return []
-    unit, node_sizes = trial.ranks_per_worker, batch_allocation(machine)
-    if trial.mpi_ranks == sum(node_sizes):
+    unit, node_sizes = trial.ranks_per_worker, _list_slots(trial, machine)
+    is_limited = node_sizes != batch_allocation(machine)  # by the nodes' GPUs
+    if trial.mpi_ranks == sum(node_sizes) and not is_limited:
         return []  # the job's own layout applies
     if unit > max(node_sizes, default=0):
         unit = 1  # a worker spans nodes anyway
@@ -189,6 +222,8 @@ def _srun_options(trial: Trial, machine: Machine) -> list[str]:
             continue
         options = [f"--nodes={count}"]
         per_node = unit * math.ceil(trial.mpi_ranks / count / unit)
+        if is_limited:
+            options.append(f"--ntasks-per-node={per_node}")
         if unit > 1 and count > 1 and per_node <= min(node_sizes[:count]):
             options.append(f"--distribution=plane={per_node}")  # splits no worker
         return options
@@ -204,13 +239,25 @@ def count_launched_nodes(trial: Trial, machine: Machine) -> int | None:
     is_wrapper = not name.startswith(("srun", "mpiexec", "mpirun"))
     if is_wrapper or has_layout or launcher_hosts.has_host_list(machine):
         return None
-    sizes = batch_allocation(machine)
+    sizes = _list_slots(trial, machine)
     if trial.nodes and (sizes or name == "srun"):
         return trial.nodes
     for count, capacity in enumerate(accumulate(sizes), start=1):
         if capacity >= trial.mpi_ranks:
             return count
     return len(sizes) or 1
+
+
+def count_planned_nodes(trial: Trial, machine: Machine) -> int:
+    """Return the nodes on which a launch is expected to run a trial; 0 if unknown."""
+    name, ranks = Path(machine.launcher[0]).name, trial.mpi_ranks
+    is_mpiexec = name.startswith(("mpiexec", "mpirun"))
+    if is_mpiexec and launcher_hosts.has_host_list(machine):
+        return len(launcher_hosts.place_ranks(machine, ranks, machine.ranks_per_node))
+    count = count_launched_nodes(trial, machine)
+    if count and (is_mpiexec or batch_allocation(machine)):
+        return count
+    return math.ceil(ranks / machine.ranks_per_node) if machine.ranks_per_node else 0
 
 
 def select_ranks(trial: Trial, rank_nodes: Sequence[str]) -> list[int]:

@@ -47,10 +47,14 @@ def nested_launch_variables(variables: Mapping[str, str]) -> Mapping[str, str]:
     """Return the environment for a launcher that may be started inside a step.
 
     Without ``SLURM_OVERLAP``, ``srun`` would wait for the CPUs that this step holds.
+    It would also bind every rank to the CPUs that Slurm has listed for this step.
     """
     if "SLURM_STEP_ID" not in variables:
         return variables
-    return {"SLURM_OVERLAP": "1", **without_shell_variables(variables)}
+    nested = {"SLURM_OVERLAP": "1", **without_shell_variables(variables)}
+    if not variables.get("SLURM_CPU_BIND_LIST"):  # a user exports only SLURM_CPU_BIND
+        return nested
+    return {k: v for k, v in nested.items() if not k.startswith("SLURM_CPU_BIND")}
 
 
 def shell_variables(variables: Mapping[str, str]) -> list[str]:

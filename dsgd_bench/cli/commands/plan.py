@@ -28,6 +28,7 @@ from dsgd_bench.cli.console import (
     format_size,
     print_unwrapped,
 )
+from dsgd_bench.cli.job_fit import describe_shared_gpus
 from dsgd_bench.cli.study_input import (
     describe_options,
     read_study_and_machine,
@@ -79,6 +80,8 @@ def execute(arguments: argparse.Namespace) -> int:
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
+    if sharing := describe_shared_gpus(arguments, study, machine):
+        printing.print_stderr(f"dsgd-bench: warning: {sharing}")
     return 0
 
 

@@ -4,7 +4,7 @@ import argparse
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -221,12 +221,13 @@ def _read_inputs_in_job(
 ) -> tuple["Study", Machine]:
     """Read study and machine for the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.problems import first_rank
-    from dsgd_bench.study import allocation, plan
+    from dsgd_bench.study import allocation, gpu_fit, plan
     from dsgd_bench.study.ranks import rank_process
     from dsgd_bench.trial.scoring.snapshot_budget import tightest_node
 
     arguments.long_wait = partial(rank_process.heartbeat_only_watchdog, fabric)
     arguments.rank_nodes = fabric.nodes()
+    arguments.gather_gpus = cache(partial(gpu_fit.gather_gpus, fabric))
     node_sizes = [*Counter(arguments.rank_nodes).values()]
     with first_rank.shared_with(fabric.rank, fabric.gather):
         study, machine = _read_inputs(arguments, node_sizes, fabric.rank)
@@ -240,19 +241,38 @@ def _read_inputs_in_job(
     return study, machine
 
 
+def _prefer_own_gpus(
+    study: "Study", arguments: argparse.Namespace, fabric: "MpiFabric"
+) -> "MpiFabric":
+    """Renumber the ranks so that those stay idle that would share a GPU. Collective."""
+    from dsgd_bench.study import allocation
+    from dsgd_bench.study.ranks import rank_order
+
+    if any(x.nodes or not allocation.needs_own_gpus(x) for x in study.trials):
+        return fabric
+    nodes, gpus = fabric.nodes(), arguments.gather_gpus()
+    largest = max(trial.mpi_ranks for trial in study.trials)
+    if largest > len(set(zip(nodes, gpus, strict=False))):
+        return fabric
+    return fabric.renumber(rank_order.order_by_own_gpu(nodes, gpus))
+
+
 def _run_in_job(arguments: argparse.Namespace) -> int:
     """Run the study on the ranks of the enclosing MPI job. Collective."""
     from dsgd_bench.study.ranks import rank_supervisor
 
     rank_supervisor.fork_rank()  # before any library starts threads
-    from dsgd_bench.study.ranks import rank_process
+    from dsgd_bench.study.ranks import rank_order, rank_process
 
     rank_process.prepare_process()
     with rank_supervisor.announced_aborts():
         fabric = rank_process.connect_with_watchdog()
     code = 0
     try:
+        with rank_process.progress_watchdog(fabric):
+            fabric = fabric.renumber(rank_order.order_by_host(fabric.nodes()))
         study, machine = _read_inputs_in_job(arguments, fabric)
+        fabric = _prefer_own_gpus(study, arguments, fabric)
         study = _adopt_earlier_results(study, arguments.results, fabric)
         if arguments.rerun_disturbed:
             study = take_recorded_rounds(study, arguments)

@@ -26,6 +26,13 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="then run the further trials that standard input names",
     )
+    command.add_argument(
+        "--planned-nodes",
+        type=int,
+        default=0,
+        metavar="N",
+        help="number of nodes that the launch should have (default: no check)",
+    )
     command.set_defaults(handler=execute)
 
 
@@ -34,4 +41,9 @@ def execute(arguments: argparse.Namespace) -> int:
     gc.disable()  # until the imports are done; see `rank_process.main`
     from dsgd_bench.study.ranks import rank_process
 
-    return rank_process.main(arguments.job, arguments.probe, is_series=arguments.series)
+    return rank_process.main(
+        arguments.job,
+        arguments.probe,
+        is_series=arguments.series,
+        planned_nodes=arguments.planned_nodes,
+    )

@@ -49,13 +49,16 @@ def _has_one_host(
     is_mpiexec = Path(machine.launcher[0]).name.startswith(("mpiexec", "mpirun"))
     starts_mpiexec = is_mpiexec and not (machine.slurm or rank_nodes)
     if starts_mpiexec and launcher_hosts.has_host_list(machine) and trial.nodes <= 1:
-        return launcher_hosts.lists_one_host(machine, trial.mpi_ranks)
+        ranks, per_node = trial.mpi_ranks, machine.ranks_per_node
+        return len(launcher_hosts.place_ranks(machine, ranks, per_node)) == 1
     if trial.nodes:
         return trial.nodes == 1
     if rank_nodes:  # the lowest ranks run it, even if they alternate between nodes
         return len(set(rank_nodes[: trial.mpi_ranks])) == 1
     if len(study.allocation) > 1:  # a small trial runs on the fewest nodes
         return trial.mpi_ranks <= study.allocation[0]
-    if machine.node_sizes:
+    # A plain mpiexec knows no other host, whatever the machine file declares.
+    is_local = starts_mpiexec and not launcher_hosts.has_placement_option(machine)
+    if machine.node_sizes and not is_local:
         return trial.mpi_ranks <= machine.node_sizes[0]
     return starts_mpiexec

@@ -441,6 +441,19 @@ class MpiFabric(Communicator):
         comm.Free()
         return fabric
 
+    def renumber(self, order: Sequence[int]) -> "MpiFabric":
+        """Return a fabric whose rank i is this one's ``order[i]``; collective.
+
+        It replaces this fabric, which must not be used afterwards.
+        """
+        if list(order) == list(range(self.size)):
+            return self
+        comm = self.comm.Split(0, order.index(self.rank))
+        fabric = MpiFabric(MPI.Intracomm(comm))
+        comm.Free()
+        self.close()
+        return fabric
+
     @contextmanager
     def subgroup(self, ranks: Sequence[int]) -> Iterator["MpiFabric | None"]:
         """Open a fabric over `ranks`; see `base.DivisibleFabric`."""

@@ -11,7 +11,7 @@ variables override these settings, but not ``threads_per_rank``.
 import os
 import shutil
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from pathlib import Path
 
@@ -92,7 +92,11 @@ NON_RDMA_TRANSPORTS = {
 
 
 def trial_command(
-    job_file: Path, ranks: int, machine: Machine, python: str
+    job_file: Path,
+    ranks: int,
+    machine: Machine,
+    python: str,
+    placement: Sequence[str] = (),
 ) -> list[str]:
     """Return the command line that runs one trial.
 
@@ -106,6 +110,8 @@ def trial_command(
         The machine whose launcher is used.
     python : str
         Interpreter of every rank, usually ``sys.executable``.
+    placement : sequence of str
+        The launcher's options that put the ranks on their nodes.
 
     Raises
     ------
@@ -113,7 +119,7 @@ def trial_command(
         If the machine's ``mpiexec`` cannot be found.
     """
     worker = rank_command(python, "worker", str(job_file))
-    return [*launcher_command(ranks, machine, python), *worker]
+    return [*launcher_command(ranks, machine, python, placement), *worker]
 
 
 def rank_command(python: str, *arguments: str) -> list[str]:
@@ -127,7 +133,9 @@ def rank_command(python: str, *arguments: str) -> list[str]:
     return [python, "-P", "-m", "mpi4py", "-m", "dsgd_bench", *arguments]
 
 
-def launcher_command(ranks: int, machine: Machine, python: str) -> list[str]:
+def launcher_command(
+    ranks: int, machine: Machine, python: str, placement: Sequence[str] = ()
+) -> list[str]:
     """Return the start of the command line: the launcher and its options.
 
     Raises
@@ -139,8 +147,9 @@ def launcher_command(ranks: int, machine: Machine, python: str) -> list[str]:
     options = [option.replace("{ranks}", str(ranks)) for option in options]
     if mpi_family(executable) == "openmpi" and oversubscribes_cores(ranks, machine):
         # Open MPI refuses more ranks than cores and would pin several to one core.
-        options = ["--map-by", ":OVERSUBSCRIBE", "--bind-to", "none", *options]
-    return [executable, *options]
+        mapping = placement[-1] if placement else ""  # it takes only one --map-by
+        placement = ["--map-by", f"{mapping}:OVERSUBSCRIBE", "--bind-to", "none"]
+    return [executable, *placement, *options]
 
 
 def launcher_environment(

@@ -88,9 +88,12 @@ class RankLauncher:
         self, job: Job, folder: TrialFolder, probe: str, *, is_series: bool
     ) -> RunningCommand:
         ranks, machine = job.trial.mpi_ranks, job.machine.with_env(job.trial.env)
-        command = launch.trial_command(folder.job, ranks, machine, sys.executable)
-        command[1:1] = allocation.placement_options(job.trial, machine)
-        command[-1:-1] = ["--probe", probe]
+        placement = allocation.placement_options(job.trial, machine)
+        command = launch.trial_command(
+            folder.job, ranks, machine, sys.executable, placement
+        )
+        nodes = allocation.count_planned_nodes(job.trial, machine)
+        command[-1:-1] = [f"--planned-nodes={nodes}", "--probe", probe]
         if is_series:
             command.insert(-1, "--series")
         environment = launch.launcher_environment(ranks, machine, sys.executable)

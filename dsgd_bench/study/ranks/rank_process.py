@@ -44,6 +44,7 @@ from dsgd_bench.spec.machine import UNSET, Machine
 from dsgd_bench.study.ranks import (
     launch,
     rank_environment,
+    rank_order,
     rank_supervisor,
     requirements,
     series,
@@ -93,11 +94,18 @@ HEARTBEAT_VARIABLE = "DSGD_BENCH_BEAT"
 PR_SET_PDEATHSIG, PR_SET_TIMERSLACK = 1, 29
 
 
-def main(path: Path, probe: str | None = None, *, is_series: bool = False) -> int:
+def main(
+    path: Path,
+    probe: str | None = None,
+    *,
+    is_series: bool = False,
+    planned_nodes: int = 0,
+) -> int:
     """Run one rank of the job in the file `path`; return its exit status.
 
     `probe` names the launching process's `shared_folder.probe_file`. With `is_series`,
-    the rank stays for further trials.
+    the rank stays for further trials. Their traces record `planned_nodes` if the
+    launch has another number of nodes.
     """
     prepare_process()
     milestones.record_phase_end("imports")
@@ -116,6 +124,7 @@ def main(path: Path, probe: str | None = None, *, is_series: bool = False) -> in
         rank_environment.raise_limits()
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
             fabric = connect(job.trial.mpi_ranks, swept=job.trial.env)
+            fabric = fabric.renumber(rank_order.order_by_host(fabric.nodes()))
             gc.freeze()  # scanning the imported modules costs a tenth of the start-up
             gc.enable()
             watchdog.heartbeat_file = None if fabric.rank else path
@@ -123,9 +132,9 @@ def main(path: Path, probe: str | None = None, *, is_series: bool = False) -> in
             watchdog.last_resort = False  # the launching process monitors the heartbeat
             watchdog.reconfigure(seconds, *_watchdog_arguments(fabric, folder))
             if is_series:
-                folder = _run_series(fabric, job, folder, watchdog)
+                folder = _run_series(fabric, job, folder, watchdog, planned_nodes)
             else:
-                _run_launched_trial(fabric, job, folder, watchdog)
+                _run_launched_trial(fabric, job, folder, watchdog, planned_nodes)
             watchdog.last_resort = True
             watchdog.reconfigure(
                 max(seconds, MIN_STARTUP_SECONDS), *_watchdog_arguments(fabric, folder)
@@ -139,14 +148,22 @@ def main(path: Path, probe: str | None = None, *, is_series: bool = False) -> in
 
 
 def _run_launched_trial(
-    fabric: "MpiFabric", job: Job, folder: TrialFolder, watchdog: Watchdog
+    fabric: "MpiFabric",
+    job: Job,
+    folder: TrialFolder,
+    watchdog: Watchdog,
+    planned_nodes: int,
 ) -> None:
     work = partial(run_trial, fabric, job, folder, print_evaluation_progress, watchdog)
-    run_or_abort(fabric, folder, work)
+    run_or_abort(fabric, folder, partial(work, planned_nodes=planned_nodes))
 
 
 def _run_series(
-    world: "MpiFabric", job: Job, folder: TrialFolder, watchdog: Watchdog
+    world: "MpiFabric",
+    job: Job,
+    folder: TrialFolder,
+    watchdog: Watchdog,
+    planned_nodes: int,
 ) -> TrialFolder:
     """Run `job` and the rest of its `series`; return the last trial's folder.
 
@@ -157,7 +174,7 @@ def _run_series(
         while True:
             fabric = world.partition(0)
             with watch_trial(watchdog, world, fabric, folder, seconds):
-                _run_launched_trial(fabric, job, folder, watchdog)
+                _run_launched_trial(fabric, job, folder, watchdog, planned_nodes)
                 fabric.close()
             del fabric
             devices.release_trial_memory(job.trial.compute)
@@ -340,6 +357,7 @@ def run_trial(
     folder: TrialFolder,
     evaluating: ProgressCallback,
     watchdog: Watchdog,
+    planned_nodes: int = 0,
 ) -> None:
     """Run this rank's part of a trial; rank 0 writes the outcome marker.
 
@@ -352,6 +370,8 @@ def run_trial(
     with stopping.StopMonitor(machine.stop_margin) as stop_monitor:
         description = fabric.describe()
         description["links"] = msgspec.to_builtins(machine.links)
+        if planned_nodes not in (0, len(set(fabric.nodes()))):
+            description["planned_nodes"] = planned_nodes
         if fabric.rank == 0:
             description |= provenance.collect() | {
                 "libmpi_path": environment.libmpi_path()

@@ -623,7 +623,7 @@ def _check_gpu_allocation(trials: Sequence[Trial], machine: Machine) -> Iterator
 
 
 def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str]:
-    """Warn if `trials` would waste or share GPUs, or lack cores for staged windows."""
+    """Warn if `trials` would waste GPUs, or lack cores for staged windows."""
     slurm = machine.slurm
     on_gpus = [trial for trial in trials if trial.compute.device == "cuda"]
     if not (slurm and on_gpus):
@@ -633,13 +633,6 @@ def check_gpu_request(trials: Sequence[Trial], machine: Machine) -> Iterator[str
         yield (
             f"each rank uses one GPU, so the jobs use at most {slurm.ranks_per_node} "
             f"of a node's {requested} GPUs: set slurm.ranks_per_node = {requested}"
-        )
-    ranks = min(slurm.ranks_per_node, max(trial.mpi_ranks for trial in on_gpus))
-    if 0 < requested < ranks and on_gpus[0].benchmark:
-        yield (
-            f"the {ranks} ranks of a node would share {requested} "
-            f"{inflect('GPU', requested)}, which slows their gradients: set "
-            f"slurm.ranks_per_node = {requested}"
         )
     cores = slurm.cores_per_rank or machine.threads_per_rank
     if cores < AVERAGING_CORES and any(

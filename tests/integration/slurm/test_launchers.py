@@ -107,3 +107,45 @@ def test_a_study_runs_from_an_interactive_shell(slurm):
         )
     assert done.returncode in (0, 4), slurm.printed()
     assert "DSGD_BENCH_RESULT OK" in slurm.printed()
+
+
+def list_nodes(slurm):
+    """Return the node of each rank, for every trace in the cluster's folder."""
+    traces = map(open_trace, slurm.folder.glob("results/*/*/trace.h5"))
+    return [trace.provenance["slurm_nodes"] for trace in traces]
+
+
+def test_large_messages_cross_exclusive_nodes_without_a_task_count(slurm):
+    options = (
+        "--algorithms=allreduce --slowdowns=large-messages --set=study.ranks=4 "
+        "--set=large_messages.parameters=100000 --set=forms.accumulation=[1] "
+        "--set=measure.target.loss=1.9 --set=study.budget.samples=120"
+    )
+    script = slurm.write(
+        "exclusive.sh",
+        f"#!/bin/sh\n{sys.executable} -m dsgd_bench run sweep {options}\n",
+    )
+    request = "--parsable", "--nodes=2", "--exclusive", "--time=5"
+    slurm.wait(slurm.check_output("sbatch", *request, script).strip())
+    layouts = list_nodes(slurm)
+    assert layouts, slurm.printed()
+    for first, second, third, fourth in layouts:
+        assert first == second != third == fourth
+    assert "The launcher put" not in slurm.printed()
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
+@pytest.mark.parametrize("is_inside_job", [False, True])
+def test_a_cyclic_distribution_is_numbered_by_node(slurm, is_inside_job):
+    srun = [*LAUNCHERS["srun"], "--distribution=cyclic"]
+    study = slurm.write("tiny.toml", on_two_nodes())
+    run = f"$PYTHON -m dsgd_bench run {study}"
+    if is_inside_job:
+        run = f"{shlex.join(srun).replace('{ranks}', '4')} {run}"
+    else:
+        run += f" --machine {slurm.machine(srun)}"
+    slurm.wait(slurm.submit(run))
+    layouts = list_nodes(slurm)
+    assert layouts, slurm.printed()
+    for first, second, third, fourth in layouts:
+        assert first == second != third == fourth

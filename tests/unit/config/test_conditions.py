@@ -167,7 +167,8 @@ def test_only_a_slow_rank_is_dropped_from_the_batch(factor, batch):
 def test_a_rate_runs_beside_the_default_condition_and_without_the_undisturbed():
     options = {"bandwidth": [1e9], "keep_default": True, "alone": True}
     study = read_study(STUDY | {"large_messages": options})
-    for machine, default in ((Machine(), 2.5e9), (Machine(ranks_per_node=1), 0)):
+    cluster = Machine(launcher=("srun", "-n", "{ranks}"), ranks_per_node=1)
+    for machine, default in ((Machine(), 2.5e9), (cluster, 0)):
         trials = throttle.with_throttle(study, machine).trials
         assert {t.slowdown.links.bandwidth for t in trials} == {1e9, default}
         assert all(trial.compute.parameters for trial in trials)

@@ -103,7 +103,7 @@ def test_known_links_need_one_accumulation(bandwidth, count):
         (Machine(ranks_per_node=4), (), 2.5e9),
         (Machine(), (2, 2), 0),
         (Machine(), (4, 4), 2.5e9),
-        (Machine(ranks_per_node=2), (), 0),
+        (Machine(launcher=("run-on", "{ranks}"), ranks_per_node=2), (), 0),
         (Machine(launcher=("srun", "-n", "{ranks}")), (), 0),
         (Machine(launcher=("mpirun", "--hostfile=x", "-n", "{ranks}")), (), 0),
         (Machine(env={"HYDRA_HOST_FILE": "hosts"}), (), 0),

@@ -29,7 +29,7 @@ def enter_job(monkeypatch):
         monkeypatch.setattr(commands, "run_command", lambda _: answer)
 
     for module, name in (
-        (allocated_gpus, "_query_gpus"),
+        (allocated_gpus, "_query_job"),
         (allocated_gpus, "site_ignores_gpus"),
         (job_gpus, "_warn_of_foreign_gpus"),
     ):

@@ -1,6 +1,7 @@
 """The nodes of the enclosing job, and the sizes that a machine cannot give."""
 
 import os
+import sys
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +13,7 @@ from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import provenance
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation
-from dsgd_bench.study.ranks import launch
+from dsgd_bench.study.ranks import launch, rank_order
 from tests.support.paths import ROOT
 
 SRUN = ("srun", "-n", "{ranks}")
@@ -168,3 +169,81 @@ def test_uneven_nodes_fill_in_order_unless_the_launcher_places_the_ranks(slurm_j
     assert placed == [["--nodes=1"], ["--nodes=2"], ["--nodes=3"], [], []]
     for option in "-N2", "--ntasks-per-node=1", "--distribution=cyclic", "-wa,b":
         assert place(2, option)[1] == []
+
+
+def trial_of(ranks, *changes):
+    changes = [f"study.ranks={ranks}", "algorithm.kind=adpsgd", *changes]
+    return read_study("smoke", changes).trials[0]
+
+
+@pytest.mark.parametrize(
+    ("ranks", "declared", "per_node", "nodes"),
+    [(1, 0, 1, 1), (2, 0, 1, 2), (8, 0, 3, 3), (4, 4, 4, 1), (6, 4, 3, 2)],
+)
+def test_mpiexec_is_told_the_nodes_of_a_job_without_a_task_count(
+    slurm_job, monkeypatch, ranks, declared, per_node, nodes
+):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "mpich")
+    slurm_job(JOB_NUM_NODES=3, TASKS_PER_NODE="64(x3)")
+    trial, machine = trial_of(ranks), Machine(ranks_per_node=declared)
+    assert allocation.placement_options(trial, machine) == ["-ppn", str(per_node)]
+    assert allocation.count_planned_nodes(trial, machine) == nodes
+
+
+def test_mpiexec_is_told_the_machine_files_ranks_per_node(monkeypatch):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "mpich")
+    launcher = "mpiexec", "-hosts", "a:8,b:8", "-n", "{ranks}"
+    machine = Machine(launcher=launcher, ranks_per_node=2)
+    assert allocation.placement_options(trial_of(4), machine) == ["-ppn", "2"]
+
+
+def test_open_mpi_gets_one_mapping_on_too_few_cores(slurm_job, monkeypatch):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "openmpi")
+    monkeypatch.setattr(provenance, "usable_cores", lambda: 2)
+    slurm_job(JOB_NUM_NODES=2, TASKS_PER_NODE="2(x2)")
+    placement = allocation.placement_options(trial_of(8), Machine())
+    command = launch.launcher_command(8, Machine(), sys.executable, placement)
+    assert command[1:3] == ["--map-by", "ppr:4:node:OVERSUBSCRIBE"]
+    assert command.count("--map-by") == 1
+
+
+def test_measured_gradients_take_a_nodes_gpus_before_its_tasks(slurm_job, monkeypatch):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "mpich")
+    slurm_job(JOB_ID=7, JOB_NUM_NODES=2, NTASKS=16, TASKS_PER_NODE="8(x2)")
+    slurm_job(GPUS_PER_NODE=4)
+    trial = trial_of(8, "compute.device=cuda", "compute.mode=measured")
+    assert allocation.placement_options(trial, Machine()) == ["-ppn", "4"]
+    options = allocation.placement_options(trial, Machine(launcher=SRUN))
+    assert options == ["--nodes=2", "--ntasks-per-node=4"]
+    assert allocation.placement_options(trial_of(8), Machine()) == []
+
+
+@pytest.mark.parametrize(
+    ("rank_nodes", "order"),
+    [("a", [0]), ("bbaa", [0, 1, 2, 3]), ("babab", [0, 2, 4, 1, 3])],
+)
+def test_ranks_are_numbered_host_by_host(rank_nodes, order):
+    assert rank_order.order_by_host(rank_nodes) == order
+
+
+def test_ranks_that_would_share_a_gpu_come_last():
+    assert rank_order.order_by_own_gpu("aaabbb", "010001") == [0, 1, 3, 5, 2, 4]
+
+
+@pytest.mark.parametrize(
+    ("variables", "binding"),
+    [
+        (
+            {"STEP_ID": 0, "CPU_BIND": "quiet,mask_cpu:0x1", "CPU_BIND_LIST": "0x1"},
+            None,
+        ),
+        ({"STEP_ID": 0, "CPU_BIND": "quiet,map_cpu:3", "CPU_BIND_LIST": "3"}, None),
+        ({"STEP_ID": 0, "CPU_BIND": "cores"}, "cores"),
+        ({"CPU_BIND": "map_cpu:0,2"}, "map_cpu:0,2"),
+    ],
+)
+def test_ranks_get_the_users_binding_but_not_the_steps(slurm_job, variables, binding):
+    slurm_job(JOB_ID=7, **variables)
+    passed = launch.launcher_environment(2, Machine(launcher=SRUN), sys.executable)
+    assert passed.get("SLURM_CPU_BIND") == binding
+    assert "SLURM_CPU_BIND_LIST" not in passed

@@ -19,7 +19,6 @@ CORES, RANKS = "slurm.cores_per_rank = 4", "slurm.ranks_per_node = 4"
         ((4, 4, None), 4, "adpsgd", []),
         ((4, 4, None), 8, "allreduce", []),
         ((4, 2, 2), 4, "adpsgd", [RANKS, CORES]),
-        ((4, 8, 4), 8, "allreduce", [RANKS]),
         ((4, 8, 4), 4, "allreduce", []),
         ((0, 4, None), 8, "adpsgd", []),
     ],
