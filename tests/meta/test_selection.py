@@ -229,7 +229,7 @@ def test_only_the_sample_omits_expensive_cases(run_pytest, option, expected):
         *("unit/cli", "unit/config/overrides", "unit/config/cells", "unit/slowdowns"),
         *("algorithms", "unit/exchanges/gossip", "unit/fabric", "unit/trial/scoring"),
         *("unit/trace", "unit/analysis/selection", "unit/study/stacked", "unit/api"),
-        *("unit/report/answer", "unit/report/figures/key"),
+        "unit/report/answer",
     ],
 )
 def test_a_new_test_file_for_the_sweep_is_in_the_quick_tier(folder):

@@ -1,4 +1,8 @@
-"""The shipped sweep with an easy target, from its options to its estimated speedup."""
+"""The shipped sweep with an easy target, from its options to its estimated speedup.
+
+The results must agree with theory, and with those of release 0.11.0. Change the
+released values only with a change of results that ``CHANGES.md`` lists.
+"""
 
 import csv
 import io
@@ -11,6 +15,7 @@ import pytest
 from dsgd_bench.api.simulated_seeds import SEEDS_VARIABLE
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import environment
+from dsgd_bench.report.tables.numbers import TIMES
 from dsgd_bench.trace.reader import open_trace
 from tests.support.runs.summaries import read_verdicts
 
@@ -18,19 +23,54 @@ RANKS, FACTOR, SEEDS = 4, 4, 8
 GRADIENT_SECONDS, BATCH, EPOCH_SAMPLES = 0.004, 2, 1536
 
 COMMAND = (
-    *("simulate", "sweep", f"--nodes={RANKS}", f"--slowdowns={FACTOR}x,delays"),
-    *("--set=measure.target.loss=1.5", "--set=study.budget.samples=280"),
-    *("--set=optimizer.lr=0.4", "--set=forms.accumulation=[1]", "-j1"),
+    *("simulate", "sweep", "-j1", f"--nodes={RANKS}", "--set=forms.accumulation=[1]"),
+    *("--set=measure.target.loss=1.8", "--set=study.budget.samples=200"),
+    f"--slowdowns={FACTOR}x,delays,large-messages",
 )
 
 GRADIENTS_PER_STEP_TIME = {
     "allreduce": RANKS / FACTOR,
-    "odsgd-colocated": RANKS / FACTOR,
+    "odsgd-colocated, warmup 5": RANKS / FACTOR,
     "sgp": RANKS / FACTOR,
     "adpsgd": RANKS - 1 + 1 / FACTOR,
     "dasgd": RANKS - 1 + 1 / FACTOR,
 }
 """Gradients of all ranks with the straggler, in the time of one healthy gradient."""
+
+COLUMNS = "time_to_target [s]", "epochs_to_target [1]", "time_per_epoch [s]", "loss [1]"
+RELEASED_ROWS = (
+    {
+        "allreduce": (0.1768, 0.05729, 3.086, 1.063),
+        "allreduce-balanced": (0.1054, 0.05729, 1.678, 1.063),
+        "allreduce-balanced, drop_stragglers True": (0.05706, 0.05469, 1.043, 1.053),
+        "odsgd-colocated, warmup 5": (0.1925, 0.06641, 3.075, 1.189),
+        "sgp": (0.1922, 0.0625, 3.075, 1.145),
+        "adpsgd": (0.0747, 0.07031, 1.031, 1.143),
+        "dasgd": (0.06, 0.0599, 0.9452, 1.127),
+    },
+    {
+        "allreduce": (0.08212, 0.05729, 1.633, 1.063),
+        "odsgd-colocated, warmup 5": (0.08197, 0.0651, 1.364, 1.189),
+        "sgp": (0.09479, 0.0625, 1.553, 1.145),
+        "adpsgd": (0.09196, 0.07422, 1.205, 1.254),
+        "dasgd": (0.07677, 0.06771, 1.135, 1.176),
+    },
+    {
+        "allreduce-bucketed, buckets 8, bfloat16": (0.1134, 0.05729, 1.98, 1.069),
+        "odsgd-colocated, bfloat16, warmup 5": (0.1444, 0.06641, 1.911, 1.19),
+        "osgp, bfloat16": (0.1131, 0.06771, 1.671, 1.119),
+        "adpsgd-shared, bfloat16": (0.1479, 0.08464, 1.671, 1.31),
+        "dasgd, bfloat16": (0.1566, 0.09245, 1.67, 1.53),
+    },
+)
+"""The `COLUMNS` with the straggler, with random delays, and with large messages."""
+
+RELEASED_ESTIMATES = (
+    ("dasgd", 0.9711, 0.8792, 1.0726, False),
+    ("dasgd", 1.3564, 1.0931, 1.6830, True),
+    ("osgp, bfloat16", 1.0913, 1.0383, 1.1469, True),
+)
+"""The leader, speedup, interval and significance in these conditions."""
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +106,6 @@ def read_seeds(folder, kind):
 def test_a_straggler_holds_up_only_the_synchronous_algorithms(sweep):
     folder, _ = sweep
     rows = read_rows(folder, read_verdicts(folder)[0])
-    rows = {name.partition(",")[0]: row for name, row in rows.items()}
     for kind, gradients in GRADIENTS_PER_STEP_TIME.items():
         expected = EPOCH_SAMPLES / BATCH / gradients * GRADIENT_SECONDS
         epochs = float(rows[kind]["epochs_to_target [1]"])
@@ -76,23 +115,57 @@ def test_a_straggler_holds_up_only_the_synchronous_algorithms(sweep):
         assert seconds == pytest.approx(epochs * per_epoch, rel=0.1), kind
 
 
-def test_the_least_time_wins_by_its_ratio_to_the_rival(sweep):
+def test_the_rows_have_their_released_results_and_the_least_time_wins(sweep):
     folder, _ = sweep
-    verdicts = read_verdicts(folder)
-    assert len(verdicts) == 2
-    for verdict in verdicts:
+    for verdict, released in zip(read_verdicts(folder), RELEASED_ROWS, strict=True):
         rows = read_rows(folder, verdict)
-        times = {name: float(row["time_to_target [s]"]) for name, row in rows.items()}
-        assert verdict["winner"] == min(times, key=times.get)
-        ratio = times[verdict["rival"]] / times[verdict["winner"]]
-        assert verdict["speedup"] == pytest.approx(ratio, rel=1e-3)
+        assert rows.keys() == released.keys()
+        for name, row in rows.items():
+            values = [float(row[column]) for column in COLUMNS]
+            assert values == pytest.approx(released[name], rel=2e-3), name
+        assert verdict["winner"] == min(released, key=released.get)
         assert not verdict["doubts"]
 
 
-def test_random_delays_get_an_estimate_from_the_stored_seeds(sweep):
+def test_every_condition_has_its_released_estimate(sweep):
+    folder, _ = sweep
+    for verdict, released in zip(
+        read_verdicts(folder), RELEASED_ESTIMATES, strict=True
+    ):
+        assert verdict["estimate_withheld"] is None
+        leader, *speedups, is_significant = released
+        assert verdict["estimated_leader"] == leader
+        found = [verdict["estimated_speedup"], *verdict["estimated_speedup_interval"]]
+        assert found == pytest.approx(speedups, rel=2e-3)
+        assert verdict["estimated_speedup_is_significant"] == is_significant
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "2,410 parameters) on digits, to training loss \N{LESS-THAN OR EQUAL TO} 1.8",
+        "4 ms of simulated time",
+        "4 ranks on 4 nodes",
+        "plain all-reduce 0.177 0.0821* \N{EN DASH}",
+        "0.0571* 0.0821* 0.113* AD-PSGD 0.0747 0.0920* 0.148 (3)",
+        "DASGD 0.0600* 0.0768* 0.157",
+        "SGP 0.192 0.0948 0.113*",
+        f"0.95{TIMES} 1.07{TIMES} 1.00{TIMES}",
+        "random delays (mean 50 %); this is significant",
+        "In the other conditions, nothing clearly beats",
+        "DASGD has 1.44 times the throughput, for 1.06 times the samples",
+        "2.56M parameters at 10 Gbit/s",
+        "It may drop a slow rank, overlap or send 16 bits",
+    ],
+)
+def test_the_answer_states_these_results(sweep, words):
+    _, answer = sweep
+    assert words in answer
+
+
+def test_the_answer_has_the_speedup_of_the_stored_seeds(sweep):
     folder, answer = sweep
-    straggler, delays = read_verdicts(folder)
-    assert straggler["estimate_withheld"] is delays["estimate_withheld"] is None
+    delays = read_verdicts(folder)[1]
     rows, times = read_rows(folder, delays), []
     for kind in delays["estimated_baseline"], delays["estimated_leader"]:
         epochs = read_seeds(folder, kind)

@@ -1,0 +1,134 @@
+"""The verdict and its sentences where several rows, sizes or conditions compete."""
+
+from dataclasses import replace
+
+import pytest
+
+from dsgd_bench.report.answer.lead import join_algorithms
+from dsgd_bench.report.answer.verdict import Certainty, decide
+from dsgd_bench.report.tables.numbers import TIMES
+from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
+from tests.unit.report.answer.test_answer import answer, note, on_nodes, summarize
+
+
+def make_steady(kind, seconds, runs=12):
+    """Return enough runs for a significant lead, which vary alike in all rows."""
+    return make_runs(kind, *(seconds * (1 + run / 100) for run in range(runs)))
+
+
+def list_kinds(configs):
+    return [config.algorithm for config in configs]
+
+
+def test_each_row_is_the_winner_tied_close_or_behind():
+    times = {"sgp": 1.0, "dasgd": 1.0, "adpsgd": 1.05, "allreduce": 2.0, "dpsgd": 3.0}
+    verdict = single_verdict(*(make_runs(*item) for item in times.items()))
+    assert {verdict.winner.algorithm, *list_kinds(verdict.tied)} == {"sgp", "dasgd"}
+    assert list_kinds(verdict.close) == ["adpsgd"]
+    assert list_kinds(verdict.behind) == ["allreduce", "dpsgd"]
+    assert verdict.lead.speedup == pytest.approx(2.0)
+    assert verdict.beats_all_reduce
+
+
+@pytest.mark.parametrize(("seconds", "is_close"), [(1.09, True), (1.11, False)])
+def test_a_lead_below_a_tenth_is_not_decided(seconds, is_close):
+    verdict = single_verdict(make_runs("sgp", 1.0), make_runs("allreduce", seconds))
+    assert (bool(verdict.close), verdict.beats_all_reduce) == (is_close, not is_close)
+
+
+def test_a_winning_all_reduce_states_its_lead_over_the_runner_up():
+    times = {"allreduce-bucketed": 1.0, "sgp": 1.5, "allreduce": 2.0}
+    verdict = single_verdict(*(make_runs(*item) for item in times.items()))
+    assert verdict.lead.over.algorithm == "sgp"
+    assert not verdict.beats_all_reduce
+
+
+def test_a_close_all_reduce_has_priority_over_a_closer_row():
+    times = {"sgp": 1.0, "dasgd": 1.02, "allreduce": 1.05, "allreduce-bucketed": 2.0}
+    verdict = single_verdict(*(make_runs(*item) for item in times.items()))
+    assert verdict.lead is None
+    assert verdict.close_lead.speedup == pytest.approx(1.05)
+
+
+def test_only_single_runs_of_all_rows_are_called_so():
+    baseline = make_runs("allreduce", 2.0)
+    verdicts = [single_verdict(make_steady("sgp", 1.0, n), baseline) for n in (1, 2)]
+    expected = [Certainty.SINGLE_RUN, Certainty.INCONCLUSIVE]
+    assert [verdict.certainty for verdict in verdicts] == expected
+
+
+def test_a_lead_is_significant_only_if_it_is_over_every_form_of_a_row():
+    rows = make_steady("sgp", 1.0), make_steady("allreduce", 2.0)
+    configs = summarize(*rows, make_runs("allreduce-bucketed", 3.0))
+    assert decide(configs)[0].lead.significant
+    as_one_row = [
+        replace(x, display_name="all-reduce") if x.trial.is_all_reduce else x
+        for x in configs
+    ]
+    assert not decide(as_one_row)[0].lead.significant
+
+
+@pytest.mark.parametrize(("runs", "is_needed"), [(5, True), (6, False)])
+def test_six_real_seeds_need_no_estimate(runs, is_needed):
+    rows = make_steady("sgp", 1.0, runs), make_steady("allreduce", 2.0, runs)
+    assert single_verdict(*rows).needs_estimate == is_needed
+
+
+def test_the_row_with_the_lowest_loss_is_named_if_all_miss():
+    verdict = single_verdict(make_runs("sgp", "missed"), make_runs("dasgd", "missed"))
+    assert verdict.sentence.startswith("No algorithm reaches the target")
+    assert verdict.sentence.endswith("ends with the lowest loss, 0.600.")
+
+
+def test_a_lead_that_is_significant_over_all_reduce_alone_says_so():
+    rows = make_steady("sgp", 1.0), make_steady("allreduce", 2.0)
+    mixed = make_runs("dasgd", *[0.9, 3.0, 3.0] * 4)
+    assert answer(*rows, mixed).lead.endswith("but the lead over DASGD is not.")
+
+
+def test_the_largest_gain_comes_first_and_a_third_is_only_named():
+    rows = []
+    for factor, seconds in (2.0, 1.5), (3.0, 3.0), (4.0, 2.0), (5.0, 0.5):
+        rows.append(make_runs("sgp", 1.0, factor=factor))
+        rows.append(make_runs("allreduce", seconds, factor=factor))
+    first, second, third, fourth = answer(*rows).lead.split(". ")
+    assert "3 times slower, SGP is fastest, 3.00 times" in first
+    assert "4 times slower, SGP is 2.00 times" in second
+    assert third == "Also ahead: SGP with one rank 2 times slower"
+    assert fourth.startswith("With one rank 5 times slower, nothing clearly beats")
+
+
+def test_the_largest_estimate_comes_first():
+    rows = []
+    for factor, seconds in (2.0, 1.5), (3.0, 3.0):
+        rows.append(with_seeds(make_runs("sgp", 1.0, factor=factor)))
+        rows.append(with_seeds(make_runs("allreduce", seconds, factor=factor)))
+    lead = answer(*rows).lead
+    assert lead.index("SGP is 3.00 (") < lead.index("and SGP 1.50 (")
+
+
+@pytest.mark.parametrize(("seconds", "is_slower"), [(2.1, False), (2.4, True)])
+def test_more_nodes_are_slower_only_by_over_a_tenth(seconds, is_slower):
+    small, large = make_runs("sgp", 2.0), make_runs("sgp", seconds)
+    lead = answer(on_nodes(2, small), on_nodes(8, large)).lead
+    assert ("at best 2.40 s on 8, against 2.00 s on 2" in lead) == is_slower
+    assert ("More nodes are slower" in lead) == is_slower
+
+
+def test_the_scaling_goes_from_the_smallest_to_the_largest_size():
+    times = {"allreduce": (8, 5, 2), "sgp": (9, 5, 3), "dasgd": (7, 5, 3.5)}
+    rows = [
+        on_nodes(nodes, make_runs(kind, float(seconds)))
+        for kind, row in times.items()
+        for nodes, seconds in zip((2, 4, 8), row, strict=True)
+    ]
+    assert note(answer(*rows), "Scaling") == (
+        f"From 2 to 8 nodes, all-reduce gained 4.0{TIMES},"
+        f" the others 2.0 to 3.0{TIMES}."
+    )
+
+
+def test_a_long_list_counts_the_names_that_it_omits():
+    kinds = "adpsgd", "dasgd", "dpsgd", "dsgt", "osgp", "sgp", "swift"
+    configs = summarize(*(make_runs(kind, 1.0) for kind in kinds))
+    assert join_algorithms(configs).endswith(" and 3 more")
