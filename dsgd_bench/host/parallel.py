@@ -127,7 +127,7 @@ def _share_tasks(tasks: Sequence[Callable[[], T]], children: int) -> dict[int, T
     results: dict[int, T] = {}
     replies = []
     with ExitStack() as cleanup:
-        trim_heap()
+        trim_heap()  # each child would inherit the freed memory
         gc.freeze()  # a collection would copy all the pages that the processes share
         cleanup.callback(gc.unfreeze)
         with suppress(OSError):  # the user's limit of processes or open files

@@ -30,7 +30,7 @@ from pathlib import Path
 from matplotlib.figure import Figure
 
 from dsgd_bench.host import parallel
-from dsgd_bench.host.garbage import collection_paused
+from dsgd_bench.host.garbage import collection_paused, trim_heap
 from dsgd_bench.report.figures import (
     blocked_time,
     drawing,
@@ -179,6 +179,7 @@ def _draw_one(
             figure = drawing.draw(plan, formats)
         except Exception as error:  # noqa: BLE001 (one failed figure must not prevent the rest of the report)
             remarks.append(f"{name} was not drawn: {style.describe_error(error)}.")
+    trim_heap()  # every process would keep the memory of its largest figure
     return figure, remarks + [f"{name}: {warning.message}" for warning in caught]
 
 
