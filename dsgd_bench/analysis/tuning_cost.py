@@ -5,6 +5,7 @@ from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.spec import communication
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
 
 if TYPE_CHECKING:
@@ -18,6 +19,12 @@ STEP_SECONDS, SECONDS_PER_BYTE = 2.5e-4, 1e-9
 
 TRANSFER_SECONDS = 8e-5
 """Further CPU time of a step for each bucket, or each peer that it sends to."""
+
+COLLECTIVE_TRANSFERS = 4
+"""Cost in transfers of a step whose collectives reach all ranks, however many."""
+
+DELAY_KINDS = ("transient", "heavy-tailed")
+"""The slowdowns that delay single gradients at random."""
 
 GRADIENT_SECONDS, TORCH_GRADIENT_SECONDS = 5e-5, 6e-4
 """CPU time of a small model's gradient, for results that did not measure it."""
@@ -39,12 +46,49 @@ def estimate_step_overhead(
     settings: Mapping[str, Any], facts: Facts | None, model_bytes: int
 ) -> float:
     """Return the CPU time of one simulated step of one rank, without its gradient."""
-    transfers = 0
+    transfers = 0.0
     if facts is not None and "eventually-identical" in facts.traits:
-        transfers = settings["ranks"] - 1
+        if facts.synchronous:  # its messages travel as collectives
+            transfers = min(settings["ranks"] - 1, COLLECTIVE_TRANSFERS)
+        else:
+            transfers = _count_broadcast_transfers(settings, model_bytes)
     elif isinstance(buckets := settings.get("algorithm.buckets"), int):
         transfers = buckets
     return STEP_SECONDS + TRANSFER_SECONDS * transfers + SECONDS_PER_BYTE * model_bytes
+
+
+def _count_broadcast_transfers(settings: Mapping[str, Any], model_bytes: int) -> float:
+    """Return the cost of a step in transfers, if each rank sends to all, as in DASGD.
+
+    Saturated links hold back most messages. That saves little under random delays: the
+    flows then end one by one, and each end changes the rates of all other flows.
+    """
+    ranks = settings["ranks"]
+    messages: float = (ranks - 1) / (settings.get("algorithm.every", 1) or ranks)
+    capacity = _count_messages_per_step(settings, model_bytes)
+    if messages <= capacity:
+        return messages
+    has_delays = settings.get("slowdown.kind") in DELAY_KINDS
+    if has_delays and settings.get("network.model") == "flows":
+        return capacity + float(ranks - 1)
+    return capacity
+
+
+def _count_messages_per_step(settings: Mapping[str, Any], model_bytes: int) -> float:
+    """Return the models that a rank's link carries during a step; may be infinite."""
+    seconds = settings.get("compute.seconds", 0.0)
+    seconds *= settings.get("compute.accumulation", 1)
+    node_bandwidth = settings.get("network.inter_node.bandwidth", 0.0)
+    node_bandwidth *= settings.get("network.rails", 1)
+    bandwidth = node_bandwidth / (settings.get("network.ranks_per_node") or 1)
+    bandwidth = settings.get("slowdown.links.bandwidth") or bandwidth
+    wire_bytes = settings.get("network.wire_bytes") or model_bytes
+    bits = 32 * settings.get("compute.parameters", 0) or 8 * wire_bytes
+    dtype = {communication.KEY: settings.get(f"algorithm.{communication.KEY}")}
+    bits *= communication.sent_fraction(dtype, communication.FULL_PRECISION)
+    if not (seconds and bandwidth and bits):
+        return math.inf
+    return float(seconds * bandwidth / bits)
 
 
 def identify_search(settings: Mapping[str, Any], facts: Facts | None) -> Hashable:
