@@ -102,7 +102,7 @@ def _has_other_threads() -> bool:
         if library.threading_layer != "pthreads":
             continue
         with suppress(ValueError):  # a build may hide these variables
-            if ctypes.c_int.in_dll(library.dynlib, "blas_server_avail"):
+            if ctypes.c_int.in_dll(library.dynlib, "blas_server_avail").value:
                 size = ctypes.c_int.in_dll(library.dynlib, "blas_num_threads").value
                 threads -= size - 1  # the size includes the calling thread
     return threads != 1
