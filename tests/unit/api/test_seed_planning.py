@@ -1,0 +1,71 @@
+"""The choice of the trials whose seeds are simulated, and of the time to do so."""
+
+import time
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.api import simulated_seeds
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.study.ranks import stopping
+from dsgd_bench.study.stacked import seeds as stacked_seeds
+from dsgd_bench.trace import seed_record
+
+CHANGES = (
+    *("study.ranks=[2,3]", "algorithm.kind=allreduce,dasgd", "forms.accumulation=[1]"),
+    *("slowdown={kind='constant',ranks=[0],factor=4}", "network.preset=ethernet-10"),
+    *("measure.target.loss=2.0", "study.budget.samples=96"),
+)
+
+
+@pytest.fixture(scope="module")
+def finished(tmp_path_factory):
+    study, results = db.read_study("sweep", CHANGES), tmp_path_factory.mktemp("results")
+    db.simulate(study, results=results, progress=False)
+    return study, results / "sweep"
+
+
+@pytest.fixture
+def simulate(finished, monkeypatch):
+    """Return a function that stores three seeds, and returns the records by trial."""
+    study, folder = finished
+    monkeypatch.setenv(simulated_seeds.SEEDS_VARIABLE, "3")
+    monkeypatch.setattr(
+        stacked_seeds,
+        "simulate_seeds",
+        lambda _trial, seeds, _deadline: seed_record.SeedRecord((0.1,) * len(seeds)),
+    )
+    for path in folder.glob("*/seeds.json"):
+        path.unlink()
+
+    def simulate():
+        simulated_seeds.simulate_after_study(study, folder, silent=True)
+        return {
+            (trial.algorithm.kind, trial.ranks): record
+            for trial in study.trials
+            if (record := seed_record.read(TrialFolder(folder / trial_id(trial))))
+        }
+
+    return simulate
+
+
+def test_only_the_largest_size_is_simulated_and_only_once(simulate, monkeypatch):
+    records = simulate()
+    assert records.keys() == {("allreduce", 3), ("dasgd", 3)}
+    assert [len(record.epochs) for record in records.values()] == [3, 3]
+    assert records["dasgd", 3].throughput_error > 0
+    monkeypatch.delattr(stacked_seeds, "build_trial")
+    assert simulate() == records
+
+
+@pytest.mark.parametrize("limit", ["command", "job"])
+def test_seeds_beyond_the_time_limit_are_deferred(limit, simulate, monkeypatch):
+    with monkeypatch.context() as patch:
+        seconds = simulated_seeds.MAX_SECONDS if limit == "command" else 20.0
+        patch.setattr(stacked_seeds, "estimate_seconds", lambda *_: seconds)
+        if limit == "job":
+            end = time.time() + simulated_seeds.REPORT_SECONDS + 30.0
+            patch.setattr(stopping, "job_end_time", lambda: end)
+        assert set(simulate().values()) == {simulated_seeds.DEFERRED}
+    assert [len(record.epochs) for record in simulate().values()] == [3, 3]
