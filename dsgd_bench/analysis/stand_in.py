@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.labels import PARAMETERS_KEY
-from dsgd_bench.config.cells.protocols import CURRENT, DILUTED
+from dsgd_bench.config.cells.protocols import DILUTED, find_version
 from dsgd_bench.io.phrases import join_names
 
 Settings = Mapping[str, Any]
@@ -23,12 +23,14 @@ def is_diluted(settings: Settings) -> bool:
 
 def describe_limit(settings: Settings, ranks: int) -> str:
     """Return a warning if the sweep's plain digits stop scaling below `ranks`."""
-    is_sweep = settings.get("protocol") == CURRENT.version
+    protocol = find_version(settings.get("protocol", 0))
+    if not (protocol and protocol.diluted_version):
+        return ""
     has_digits = not settings.get("problem.file") and all(
-        settings.get(f"problem.{key}") == CURRENT.problem[key]
+        settings.get(f"problem.{key}") == protocol.problem[key]
         for key in ("kind", "data")
     )
-    if not (is_sweep and has_digits and ranks > MAX_PLAIN_RANKS):
+    if not (has_digits and ranks > MAX_PLAIN_RANKS):
         return ""
     return (
         f"above {MAX_PLAIN_RANKS} ranks, the small model on the digits stops scaling, "

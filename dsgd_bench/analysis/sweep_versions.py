@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config.cells.protocols import DILUTED, FORMER
+from dsgd_bench.config.cells.protocols import FORMER, PROTOCOLS
 from dsgd_bench.config.sweep import Table, leaves
 from dsgd_bench.io.phrases import join_names
 
@@ -58,8 +58,9 @@ def describe_mixture(runs: Iterable[RunMetrics]) -> str:
         subject = f"the runs follow versions {numbers} of the sweep's protocol"
     else:
         subject = f"only some runs follow version {numbers} of the sweep's protocol"
-    if DILUTED.version in versions:
-        subject += f" ({DILUTED.version} is that of --critical-batch)"
+    for diluted in sorted({each.diluted_version for each in PROTOCOLS} - {0}):
+        if diluted in versions:
+            subject += f" ({diluted} is that of --critical-batch)"
     return f"{subject}, and times of different protocols are not comparable"
 
 

@@ -148,8 +148,9 @@ def read_searched_samples(
     if not trial.protocol or trial.origins.get("rate") not in ("searched", "pilot"):
         return None
     search = searches.find_pilot_row(trial, piloted) if piloted else None
-    if search is None and trial.measure.targets == protocols.CURRENT.measure["target"]:
-        search = searches.find_search(trial, protocols.CURRENT)
+    protocol = protocols.find_for(trial)
+    if search is None and trial.measure.targets == protocol.measure["target"]:
+        search = searches.find_search(trial, protocol)
         if not (
             search and trial.tuning and trial.tuning.fingerprint == search.protocol
         ):

@@ -55,7 +55,8 @@ def selects_stand_in(
     if "--critical-batch" not in flags:
         return is_diluted and "--workload" not in flags
     settings = dict(sweep.leaves(tables))
-    if settings.get(("tune", "reuse")) != protocols.CURRENT.name:
+    protocol = protocols.find_name(settings.get(("tune", "reuse")))
+    if not (protocol and protocol.diluted_version):
         raise ConfigError(
             f"--critical-batch does not apply to {arguments.study}: name the study "
             "standard or sweep, or a new copy of them"
@@ -82,18 +83,18 @@ def selects_stand_in(
 
 def _is_plain_sweep(tables: dict[str, Any]) -> bool:
     """Return whether a study has the protocol and the digits of the shipped sweep."""
-    from dsgd_bench.config.cells.protocols import CURRENT
+    from dsgd_bench.config.cells.protocols import SHIPPED
 
     problem, tune = tables.get("problem"), tables.get("tune")
     if not (isinstance(problem, dict) and isinstance(tune, dict)):
         return False
-    return tune.get("reuse") == CURRENT.name and _has_digits(problem)
+    return tune.get("reuse") == SHIPPED.name and _has_digits(problem)
 
 
 def _has_digits(problem: dict[str, Any]) -> bool:
     """Return whether a [problem] table has the model and the data of the sweep."""
-    from dsgd_bench.config.cells.protocols import CURRENT
+    from dsgd_bench.config.cells.protocols import SHIPPED
 
     given = {"data": "digits"} | problem
-    keys = (given.keys() | CURRENT.problem.keys()) - SHARED_KEYS
-    return all(given.get(key) == CURRENT.problem.get(key) for key in keys)
+    keys = (given.keys() | SHIPPED.problem.keys()) - SHARED_KEYS
+    return all(given.get(key) == SHIPPED.problem.get(key) for key in keys)

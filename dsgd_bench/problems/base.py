@@ -261,6 +261,9 @@ class ProblemExtras:
         The settings of ``compute.precision = "mixed"``; empty with another precision.
     evaluated_samples : int or None
         Size of the set on which the training loss is defined, if it is not `samples`.
+    can_stack_seeds : bool
+        Whether a `Stackable` problem has the same data for every seed, so that one
+        instance can train the models of several seeds.
     """
 
     fused = False
@@ -268,6 +271,7 @@ class ProblemExtras:
     caveats: Sequence[str] = ()
     mixed_precision = ""
     evaluated_samples: int | None = None
+    can_stack_seeds = False
 
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""

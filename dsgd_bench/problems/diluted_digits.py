@@ -86,6 +86,8 @@ class DilutedDigits(Perceptron):
         If a setting is invalid.
     """
 
+    can_stack_seeds = True
+
     def __init__(
         self,
         *,

@@ -250,3 +250,4 @@ class MLP(Perceptron):
             ),
         )
         super().__init__(dataset, setup, hidden, batch_norm=batch_norm, slices=slices)
+        self.can_stack_seeds = bool(file) or data != "generated"

@@ -25,8 +25,7 @@ def fit_to_model(study: Study) -> Study:
     sizes = (plan.build_problem(trial).dimension for trial in examples.values())
     if all(size <= options.parameters for size in sizes):
         return study
-    is_frozen = protocols.find(study.tables) is protocols.FORMER
-    if forms.FORMS in study.tables and not is_frozen:
+    if forms.FORMS in study.tables and protocols.takes_additions(study.tables):
         return read_study(study, {"forms.large_problem": True})
     return read_study(study, {"large_messages.parameters": 0})
 

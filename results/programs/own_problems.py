@@ -171,7 +171,7 @@ def compare_rows(path: Path) -> Iterator[Record]:
     piloted, rows = resolve.read_rows(study.tables), defaultdict(list)
 
     def predict_seconds(form: Trial) -> float:
-        epochs = form_choice.predict_samples(form, protocols.CURRENT, piloted)
+        epochs = form_choice.predict_samples(form, protocols.SHIPPED, piloted)
         return epochs * simulations.time_epoch(form)
 
     for trial in open_forms.unfold(networks.with_simulated_network(study).trials):

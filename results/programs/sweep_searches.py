@@ -26,7 +26,7 @@ from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config.cells.protocols import CURRENT, FIRST_SEED, SMALL_RATIO, Search
+from dsgd_bench.config.cells.protocols import FIRST_SEED, SHIPPED, SMALL_RATIO, Search
 from dsgd_bench.config.study import read_study
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.io import files
@@ -98,17 +98,17 @@ def build_trial(task: Task, budget: float, limit: float, **tables: Table) -> Tri
     """Return a trial of `limit` epochs, with the warm-up of a `budget` and no decay."""
     ratio = task.transfer_ratio or SMALL_RATIO
     wire_bytes = round(ratio * GRADIENT_SECONDS * LINK_BYTES_PER_SECOND)
-    problem, count = tables.pop("problem", CURRENT.problem), task.accumulation
-    warmup = CURRENT.optimizer["schedule"]["warmup_fraction"] * min(budget, limit)
+    problem, count = tables.pop("problem", SHIPPED.problem), task.accumulation
+    warmup = SHIPPED.optimizer["schedule"]["warmup_fraction"] * min(budget, limit)
     optimizer = {"momentum": 0.9, "schedule": {"warmup": warmup}}
     defaults = {
         "problem": problem | {"batch": problem["batch"] * count},
-        "measure": CURRENT.measure,
+        "measure": SHIPPED.measure,
         "study": {"ranks": task.ranks, "budget": {"epochs": limit}},
-        "optimizer": CURRENT.optimizer | optimizer,
+        "optimizer": SHIPPED.optimizer | optimizer,
         "compute": {"mode": "emulated", "seconds": GRADIENT_SECONDS * count},
         "network": {"preset": "ethernet-10", "wire_bytes": wire_bytes},
-        "algorithm": {"kind": task.kind, **CURRENT.settings.get(task.kind, {})},
+        "algorithm": {"kind": task.kind, **SHIPPED.settings.get(task.kind, {})},
     }
     return structs.replace(read_study(defaults | tables).trials[0], seed=FIRST_SEED)
 
@@ -173,8 +173,8 @@ def search(task: Task, done: Sequence[Search]) -> Search:
         diverged=sum(outcome.curves[0].has_diverged for outcome in result.outcomes),
         seeds=len(SEEDS if checks else best.curves),
         runs=len(curves),
-        gradients=round(samples / CURRENT.problem["batch"]),
-        protocol=CURRENT.fingerprint,
+        gradients=round(samples / SHIPPED.problem["batch"]),
+        protocol=SHIPPED.fingerprint,
     )
 
 
@@ -185,7 +185,7 @@ def find_equal(task: Task, done: Sequence[Search]) -> list[Search]:
 
 def is_current(row: Search) -> bool:
     """Return whether a row was searched with today's protocol and update rule."""
-    return (row.protocol, row.rule) == (CURRENT.fingerprint, ALGORITHMS[row.kind].rule)
+    return (row.protocol, row.rule) == (SHIPPED.fingerprint, ALGORITHMS[row.kind].rule)
 
 
 def write_table(rows: Sequence[Search]) -> None:
@@ -193,7 +193,7 @@ def write_table(rows: Sequence[Search]) -> None:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerows([Search.__struct_fields__, *map(structs.astuple, rows)])
-    files.write_text(CURRENT.path, text.getvalue())
+    files.write_text(SHIPPED.path, text.getvalue())
 
 
 def main() -> None:
@@ -204,7 +204,7 @@ def main() -> None:
     parser.add_argument("--messages", nargs="+", choices=names, default=names)
     parser.add_argument("--kinds", nargs="+", choices=kinds, default=kinds)
     arguments = parser.parse_args()
-    rows = {Task.of(row): row for row in CURRENT.read_searches()}
+    rows = {Task.of(row): row for row in SHIPPED.read_searches()}
     for messages, ranks in product(arguments.messages, arguments.ranks):
         for task in list_tasks(ranks, messages):
             done = list(filter(is_current, rows.values()))

@@ -151,7 +151,7 @@ def read_further(tables: Table) -> FurtherConditions:
         [_read_condition(name, changes) for name, changes in named.items()],
         has_own_size=_writes_size(tables)
         or bool(form_options and form_options.large_problem),
-        is_frozen=protocols.find(tables) is protocols.FORMER,
+        is_frozen=not protocols.takes_additions(tables),
     )
 
 

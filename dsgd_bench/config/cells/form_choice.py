@@ -57,9 +57,15 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
         if kept and row[0].protocol and row[0].cell.addition == "condition":
             kept = _list_close(row, piloted)  # no release has run it
         if options.probe or row[0].protocol or not row[0].compute.parameters:
-            kept += [_find_best(x, protocols.CURRENT, piloted) for x in (usual, row)]
+            protocol = _find_guide(row[0])
+            kept += [_find_best(x, protocol, piloted) for x in (usual, row)]
         slower |= set(map(id, row)) - set(map(id, kept))
     return [trial for trial in trials if id(trial) not in slower]
+
+
+def _find_guide(trial: Trial) -> Protocol:
+    """Return the version whose searches predict the samples of a trial's forms."""
+    return protocols.find_version(trial.protocol) or protocols.SHIPPED
 
 
 def _has_known_links(trial: Trial) -> bool:
@@ -92,7 +98,7 @@ def predict_samples(
         search = searches.find_search(trial, protocol)
     if search is None:
         return float(trial.compute.accumulation**SAMPLES_EXPONENT)
-    if search.epochs >= search.budget and protocol is protocols.CURRENT:
+    if search.epochs >= search.budget and protocol and protocol.predicts_misses:
         return math.inf  # a pilot's record has no infinity for a miss
     growth = searches.compare_batches(trial, search)
     if ALGORITHMS[trial.algorithm.kind].loses_messages:
@@ -105,20 +111,24 @@ def predict_samples(
 
 def _find_released(row: Sequence[Trial]) -> Trial:
     first = min(row, key=lambda trial: trial.compute.accumulation)
-    if first.protocol == protocols.DILUTED.version:  # version 1 had no such rows
-        return _find_best(row, protocols.CURRENT)
+    protocol = protocols.find_for(first)
+    released = protocol
+    if protocol.is_recorded:
+        if (earlier := protocols.find_version(protocol.keeps_choices_of)) is None:
+            return _find_best(row, protocol)
+        released = earlier
     if not first.compute.parameters:
         return first
     if first.protocol:
         row = [trial for trial in row if trial.compute.accumulation <= 4] or row
     is_searched = all(x.tuning and searches.EPOCHS in x.tuning.chosen for x in row)
-    has_target = first.measure.targets == protocols.FORMER.measure["target"]
-    return _find_best(row, protocols.FORMER if is_searched and has_target else None)
+    has_target = first.measure.targets == released.measure["target"]
+    return _find_best(row, released if is_searched and has_target else None)
 
 
 def _list_close(row: Sequence[Trial], piloted: Sequence[Search]) -> list[Trial]:
     """Return the two best forms, or only the best if its predicted lead is clear."""
-    costs = [_predict_cost(trial, protocols.CURRENT, piloted)[0] for trial in row]
+    costs = [_predict_cost(trial, _find_guide(trial), piloted)[0] for trial in row]
     best = sorted(range(len(row)), key=costs.__getitem__)[:2]
     limit = CLOSE_FACTOR * min(costs)
     return [row[index] for index in best if costs[index] <= limit < math.inf]
@@ -135,7 +145,7 @@ def _predict_cost(
 ) -> tuple[float, int]:
     """Return a multiple of the time to target; of two misses, the less stale wins."""
     facts, count = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
-    if protocol is not protocols.CURRENT:
+    if not (protocol and protocol.is_recorded):
         trial = structs.replace(trial, protocol=0)
     transfer = search_fit.find_transfer_ratio(trial) or 0.0
     if facts.traffic == "all-reduce":
@@ -145,8 +155,7 @@ def _predict_cost(
     if not trial.compute.parameters:
         step = predict_balanced_step(trial)
     elif "buckets" in trial.algorithm.settings:  # only the last gradient overlaps
-        # The choices of version 2 are frozen, and let the forward pass overlap too.
-        forward = FORWARD_FRACTION * (trial.protocol == protocols.DILUTED.version)
+        forward = FORWARD_FRACTION if protocols.find_for(trial).exposes_forward else 0.0
         first_bucket = forward + (1 - forward) / forms.BUCKETS
         step = count - 1 + max(1, transfer + first_bucket)
     elif facts.overlapped_form_of or facts.loses_messages:

@@ -89,7 +89,7 @@ def list_forms(
         return [FormTable(algorithm)]
     is_written = ACCUMULATION in algorithm or "accumulation" in table.get("compute", {})
     counts: Sequence[int] = (1,) if is_written else options.accumulation
-    if plain.protocol == protocols.DILUTED.version:
+    if protocols.find_for(plain).has_formula:
         counts = _double_while_cheap(counts, plain)
     has_large_messages = is_large(plain, options)
     narrow = _overlap_and_halve(algorithm, plain, options)
@@ -97,7 +97,7 @@ def list_forms(
     usual = _list_tables(first, plain, counts, all_accumulate=has_large_messages)
     found = [FormTable(form) for form in usual]
 
-    is_frozen = protocol is protocols.FORMER
+    is_frozen = protocol is not None and not protocol.takes_additions
     if not is_frozen and (has_large_messages or _loads_links(plain, options)):
         counts = _continue_doubling(counts, plain)
         further = _list_tables(narrow, plain, counts, all_accumulate=True)
@@ -162,7 +162,7 @@ def _continue_doubling(counts: Sequence[int], plain: Trial) -> Sequence[int]:
     gradients = ratio / 2 * search_fit.count_transfers(plain)
     gradients += ring_latency / plain.compute.seconds
     doubled, limit = list(counts), float(MAX_STEP_BATCHES)
-    if plain.protocol == protocols.DILUTED.version:
+    if protocols.find_for(plain).has_formula:
         limit = max(limit, 2 * _count_critical_batches(plain))
     while count < gradients and 2 * count * plain.ranks <= limit:
         count *= 2

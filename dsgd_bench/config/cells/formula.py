@@ -144,7 +144,7 @@ def derive_row(
         seeds=0,
         runs=0,
         gradients=0,
-        protocol=protocols.DILUTED.fingerprint,
+        protocol=protocols.find_for(trial).fingerprint,
     )
 
 

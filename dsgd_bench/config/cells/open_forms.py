@@ -49,9 +49,7 @@ TRAINED_UNDER_DELAYS = 2
 def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Replace each row's forms by open trials; without probes, add one in float32."""
     options = forms.read_options(tables)
-    if not options or (
-        protocols.find(tables) is protocols.FORMER and not options.probe
-    ):
+    if not (options and (options.probe or protocols.takes_additions(tables))):
         return list(trials)
     is_written = not forms.choose_accumulations(tables)
     rows: dict[object, list[Trial]] = defaultdict(list)
@@ -205,7 +203,7 @@ def _list_options(row: Sequence[Trial], tables: Table) -> tuple[FormOption, ...]
     first, ratios = row[0], [0.0]
     is_synchronous = ALGORITHMS[first.algorithm.kind].synchronous
     if first.protocol and not (is_synchronous or _follows_formula(first)):
-        table = protocols.CURRENT.read_searches()
+        table = protocols.find_for(first).tabulated.read_searches()
         ratios = sorted({search.transfer_ratio for search in table} - {0.0})
     options, piloted = [], resolve.read_rows(tables)
     for ratio in ratios:
@@ -218,7 +216,7 @@ def _list_options(row: Sequence[Trial], tables: Table) -> tuple[FormOption, ...]
 def _build_option(
     trial: Trial, ratio: float, piloted: Sequence[protocols.Search]
 ) -> FormOption:
-    protocol = protocols.CURRENT if trial.protocol else None
+    protocol = protocols.find_for(trial) if trial.protocol else None
     samples = form_choice.predict_samples(trial, protocol, piloted)
     return FormOption(
         trial.compute.accumulation,

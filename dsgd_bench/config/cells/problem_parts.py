@@ -24,10 +24,13 @@ def split(tables: Table) -> list[Table]:
     ConfigError
         If a swept list is empty, or a table of the pilot is invalid.
     """
-    parts = _expand(tables) if _has_own_sources(tables) else [tables]
+    protocol = _find_splitting_protocol(tables)
+    if protocol is None:
+        return [tables]
+    parts = _expand(tables)
     if len(parts) == 1:
         return parts
-    parts.sort(key=lambda part: not resolve.has_workload(part, protocols.CURRENT))
+    parts.sort(key=lambda part: not resolve.has_workload(part, protocol))
     chosen = tables.get(PILOT, {}).get(PROBLEMS, {})
     if not isinstance(chosen, dict):
         raise ConfigError(f"{PILOT}.{PROBLEMS} must be a table: remove it")
@@ -71,12 +74,14 @@ def with_shared_pilot(tables: Table) -> Table:
     return tables | {PILOT: {}} if len(split(tables)) > 1 else tables
 
 
-def _has_own_sources(tables: Table) -> bool:
+def _find_splitting_protocol(tables: Table) -> protocols.Protocol | None:
+    """Return a study's version if each of its parts has its own sources."""
     if tuned.SEARCH in tables or not tuned.tune_options(tables).pilot:
-        return False
+        return None
     pilot = tables.get(PILOT, {PROBLEMS: {}})
     is_shared = not (isinstance(pilot, dict) and PROBLEMS in pilot)
-    return protocols.find(tables) is protocols.CURRENT and not is_shared
+    protocol = protocols.find(tables)
+    return protocol if protocol and protocol.pilots_each_row and not is_shared else None
 
 
 def _expand(tables: Table) -> list[Table]:

@@ -1,8 +1,8 @@
 """The versions of the sweep's protocol, each with its table of searches.
 
 A released version is frozen. Another workload, optimizer or scoring rule needs a new
-version, whose table ``results/programs/sweep_searches.py`` writes. The version for the
-diluted digits has a `formula` instead.
+version: an entry in `PROTOCOLS`, and its table, which the program ``sweep_searches.py``
+writes. Other modules read a version's properties, and never test its number.
 """
 
 import csv
@@ -20,6 +20,9 @@ MODEL_BYTES, SMALL_RATIO = 9640, 0.002
 """The size of the model, and its transfer ratio at 10 Gbit/s and 4 ms per gradient."""
 
 FIRST_SEED = 2**62
+
+SEARCHED_FIELDS = "version", "name", "problem", "optimizer", "measure", "settings"
+"""The fields of a `Protocol` on which its searches depend."""
 
 
 class Search(Struct, frozen=True):
@@ -67,10 +70,40 @@ class Search(Struct, frozen=True):
 
 
 class Protocol(Struct, frozen=True):
-    """The tables of the study for which a version's searches ran.
+    """The tables of the study for which a version's searches ran, and its behavior.
 
-    `name` is the value of ``tune.reuse`` that selects the version, and is empty if the
-    problem does. `settings` has the algorithms' settings that are not their defaults.
+    Attributes
+    ----------
+    name : str
+        The value of ``tune.reuse`` that selects it; empty if the problem does.
+    settings : dict
+        The algorithms' settings that are not their defaults.
+    is_recorded : bool
+        Whether its trials store the version, which is then a part of their ids.
+    takes_additions : bool
+        Whether it gets the forms and conditions that later releases add.
+    pilots_each_row : bool
+        Whether a pilot gives each algorithm and each problem its own settings.
+    trims_tables : bool
+        Whether a table for a regression is scaled without its outliers.
+    accepts_defaults : bool
+        Whether a [problem] that spells out default values is still the searched one.
+    keeps_form : bool
+        Whether a trial takes only a search with its accumulation, on any network.
+    predicts_misses : bool
+        Whether a form counts as the slowest if its search missed the target.
+    late_ratios : dict of int to float
+        The transfer ratio that it assumes on MPI, for sizes that may share cores.
+    has_formula : bool
+        Whether `formula` gives its settings, for any variant of its kind of problem.
+    exposes_forward : bool
+        Whether it predicts that no all-reduce overlaps with the forward pass.
+    keeps_choices_of : int
+        The earlier version whose choice of accumulation it trains beside its own.
+    diluted_version : int
+        The version that takes its place if the problem is diluted.
+    table_version : int
+        The version whose table guides the pilot and the probes, if it has none itself.
     """
 
     version: int
@@ -79,64 +112,110 @@ class Protocol(Struct, frozen=True):
     optimizer: Table
     measure: Table
     settings: dict[str, Table]
+    is_recorded: bool = True
+    takes_additions: bool = True
+    pilots_each_row: bool = True
+    trims_tables: bool = True
+    accepts_defaults: bool = True
+    keeps_form: bool = False
+    predicts_misses: bool = True
+    late_ratios: dict[int, float] = {}
+    has_formula: bool = False
+    exposes_forward: bool = False
+    keeps_choices_of: int = 0
+    diluted_version: int = 0
+    table_version: int = 0
 
     @property
     def fingerprint(self) -> str:
-        """A hash of the protocol, by which a test notices a stale search."""
-        return hashlib.sha256(msgspec.json.encode(self, order="sorted")).hexdigest()[:8]
+        """A hash of the `SEARCHED_FIELDS`, by which a test notices a stale search."""
+        fields = {name: getattr(self, name) for name in SEARCHED_FIELDS}
+        encoded = msgspec.json.encode(fields, order="sorted")
+        return hashlib.sha256(encoded).hexdigest()[:8]
 
     @property
     def path(self) -> Path:
         """The table of searches."""
         return Path(__file__).with_name(f"{self.name}.csv")
 
+    @property
+    def tabulated(self) -> "Protocol":
+        """The version itself, or that of its `table_version`."""
+        return find_version(self.table_version) or self
+
     def read_searches(self) -> tuple[Search, ...]:
         """Return the rows of the table, which a process reads only once."""
         return _read_table(self.path) if self.name else ()
 
 
-CURRENT = Protocol(
+SHIPPED = Protocol(
     version=2,
     name="sweep-2",
     problem={"kind": "mlp", "data": "digits", "hidden": [32], "batch": 2},
     optimizer={"nesterov": True, "schedule": {"kind": "wsd", "warmup_fraction": 0.1}},
     measure={"target": {"loss": 0.1}, "average_window": 0.1},
     settings={"odsgd-colocated": {"warmup": 5}},
+    keeps_choices_of=1,
+    diluted_version=3,
 )
+"""The version that the shipped sweep names."""
 
 FORMER = Protocol(
     version=1,
     name="sweep-settings",
-    problem=CURRENT.problem | {"batch": 4},
-    optimizer={"schedule": CURRENT.optimizer["schedule"]},
+    problem=SHIPPED.problem | {"batch": 4},
+    optimizer={"schedule": SHIPPED.optimizer["schedule"]},
     measure={"target": {"loss": 0.1}},
-    settings=CURRENT.settings,
+    settings=SHIPPED.settings,
+    is_recorded=False,
+    takes_additions=False,
+    pilots_each_row=False,
+    trims_tables=False,
+    accepts_defaults=False,
+    keeps_form=True,
+    predicts_misses=False,
+    late_ratios={8: 0.17},
 )
 
 DILUTED = Protocol(
     version=3,
     name="",
     problem={"kind": "diluted-digits", "batch": 2},
-    optimizer=CURRENT.optimizer,
-    measure=CURRENT.measure | {"target": {"loss": 0.05}},
-    settings=CURRENT.settings,
+    optimizer=SHIPPED.optimizer,
+    measure=SHIPPED.measure | {"target": {"loss": 0.05}},
+    settings=SHIPPED.settings,
+    has_formula=True,
+    exposes_forward=True,
+    table_version=2,
 )
-"""The version that takes the place of `CURRENT` if the problem is diluted."""
 
-FORMER_LATE_RATIOS = {8: 0.17}
-"""The transfer ratio that version 1 assumes on MPI, for sizes that may share cores."""
-
-BY_NAME = {protocol.name: protocol for protocol in (FORMER, CURRENT)}
+PROTOCOLS = [FORMER, SHIPPED, DILUTED]
 
 
 def find(tables: Table) -> Protocol | None:
     """Return the version that a study's validated ``tune.reuse`` names, if any."""
-    return BY_NAME.get(tables.get("tune", {}).get("reuse"))
+    return find_name(tables.get("tune", {}).get("reuse"))
+
+
+def find_name(name: str | None) -> Protocol | None:
+    """Return the version with a name, if there is one."""
+    return next((each for each in PROTOCOLS if name and each.name == name), None)
+
+
+def find_version(version: int) -> Protocol | None:
+    """Return the version with a number, if there is one."""
+    return next((each for each in PROTOCOLS if each.version == version), None)
 
 
 def find_for(trial: Trial) -> Protocol:
-    """Return the version of a trial that does not follow `FORMER`."""
-    return DILUTED if trial.protocol == DILUTED.version else CURRENT
+    """Return the version that a trial records, or else the one that records none."""
+    return find_version(trial.protocol) or FORMER
+
+
+def takes_additions(tables: Table) -> bool:
+    """Return `Protocol.takes_additions` for a study, which need not name a version."""
+    protocol = find(tables)
+    return protocol is None or protocol.takes_additions
 
 
 @cache

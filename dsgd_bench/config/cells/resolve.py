@@ -33,7 +33,7 @@ DEFAULT_MOMENTUM = 0.3
 """It is low, because stale gradients act like further momentum."""
 
 DIGITS_DEFAULTS: Table = {
-    TARGET: protocols.CURRENT.measure["target"],
+    TARGET: protocols.SHIPPED.measure["target"],
     BUDGET: {"epochs": 8},
     LR: 0.36,
     MOMENTUM: DEFAULT_MOMENTUM,
@@ -66,7 +66,7 @@ class Sources:
         """Return the trial of a table without sweeps, with its `Trial.origins`."""
         trial = build(with_values(cell, self.defaults | self.piloted))
         protocol = self.protocol
-        if protocol and protocol is not protocols.FORMER:
+        if protocol and protocol.is_recorded:
             trial = structs.replace(trial, protocol=protocol.version)
         trial = forms.scale_to_accumulation(trial, with_pilot(self.tables))
         if not self.defaults:
@@ -99,12 +99,11 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     if tuned.SEARCH in tables or not tuned.tune_options(tables).pilot:
         return Sources(tables)
     protocol = protocols.find(tables)
-    if protocol is protocols.CURRENT and has_workload(tables, protocols.DILUTED):
-        protocol = protocols.DILUTED
+    defaults: Table = {}
+    if searched := find_searched(tables):
+        protocol = searched
         defaults = DIGITS_DEFAULTS | {TARGET: protocol.measure["target"]}
-    elif protocol:
-        defaults = DIGITS_DEFAULTS if has_workload(tables, protocol) else {}
-    else:
+    elif protocol is None:
         defaults = reused_searches.read_defaults(tables, folder)
     if defaults:
         return Sources(tables, defaults, is_searched=True, protocol=protocol)
@@ -122,7 +121,7 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     if _is_open(tables, MOMENTUM):
         defaults[MOMENTUM] = DEFAULT_MOMENTUM
     problems = _list_tables(tables, "problem.file")
-    if protocol is protocols.CURRENT and all(map(_needs_trimming, problems)):
+    if protocol and protocol.trims_tables and all(map(_needs_trimming, problems)):
         defaults["problem.scaling"] = "trimmed"
     piloted = _read_pilot(tables)
     return Sources(_keep_own_rates(tables), defaults, piloted, protocol=protocol)
@@ -158,10 +157,7 @@ def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     if not (rows := read_rows(tables)):
         return list(trials)
     kind = _list_tables(tables, LR)[0].get("kind", "sgd")
-    is_searched = any(
-        has_workload(tables, protocol)
-        for protocol in (protocols.CURRENT, protocols.DILUTED)
-    )
+    is_searched = find_searched(tables) is not None
     return [
         searches.apply_pilot(trial, rows, is_searched=is_searched)
         if searches.takes_pilot_row(trial, kind)
@@ -238,15 +234,25 @@ def _read_pilot(tables: Table) -> Table:
     return values
 
 
+def find_searched(tables: Table) -> protocols.Protocol | None:
+    """Return the study's version, or its diluted one, if that has the workload."""
+    if (protocol := protocols.find(tables)) is None:
+        return None
+    for candidate in protocols.find_version(protocol.diluted_version), protocol:
+        if candidate and has_workload(tables, candidate):
+            return candidate
+    return None
+
+
 def has_workload(tables: Table, protocol: protocols.Protocol) -> bool:
     """Return whether a study trains the protocol's problem with SGD."""
     if dict(sweep.leaves(tables)).get(("optimizer", "kind"), "sgd") != "sgd":
         return False
     problem = tables.get("problem")
-    if protocol is protocols.DILUTED:  # its formula covers all settings of the problem
+    if protocol.has_formula:
         kind = protocol.problem["kind"]
         return isinstance(problem, dict) and problem.get("kind") == kind
-    if problem == protocol.problem or protocol is protocols.FORMER:
+    if problem == protocol.problem or not protocol.accepts_defaults:
         return problem == protocol.problem
     keys = study_keys.section_keys("problem", [protocol.problem["kind"]])
     try:

@@ -32,7 +32,7 @@ def apply(trials: Sequence[Trial], tables: Table, folder: Path) -> list[Trial]:
         If ``tune.reuse`` does not name a tuned study.
     """
     name = tuned.tune_options(tables).reuse
-    if name in ("", *protocols.BY_NAME):
+    if not name or protocols.find_name(name):
         return list(trials)
     searched, records = _load(name, folder)
     if name == FORMER_SEARCHES:
@@ -55,7 +55,7 @@ def select_by_overrides(tables: Table, overrides: Table, folder: Path) -> Table:
     """
     options = tables.get(tuned.TUNE)
     name = options.get("reuse") if isinstance(options, dict) else None
-    if not isinstance(name, str) or name in ("", *protocols.BY_NAME):
+    if not isinstance(name, str) or not name or protocols.find_name(name):
         return tables
     is_override = (tuned.TUNE, "reuse") in dict(leaves(overrides))
     if is_override and name not in shipped.studies() and user_text.exists(Path(name)):
@@ -72,7 +72,7 @@ def with_searched_target(tables: Table, folder: Path) -> Table:
     if tuned.TUNE not in tables or tuned.SEARCH in tables:
         return tables
     name, measure = tuned.tune_options(tables).reuse, tables.get("measure", {})
-    if name in ("", *protocols.BY_NAME, FORMER_SEARCHES):
+    if name in ("", FORMER_SEARCHES) or protocols.find_name(name):
         return tables
     searched, _ = _load(name, folder)
     derived = searched.get("measure")

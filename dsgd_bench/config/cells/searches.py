@@ -37,12 +37,12 @@ def apply(trial: Trial) -> Trial:
 
     They depend only on the cell, so this also serves a trial whose network has changed.
     """
-    protocol = protocols.find_for(trial) if trial.protocol else protocols.FORMER
+    protocol = protocols.find_for(trial)
     search = find_search(trial, protocol)
     if search is None:
         return trial
     before, origins = trial, dict(trial.origins)
-    origin: Origin = "formula" if protocol is protocols.DILUTED else "searched"
+    origin: Origin = "formula" if protocol.has_formula else "searched"
     # Fewer ranks than were searched keep the rate per sample, and more ranks the steps.
     growth = compare_batches(trial, search)
     chosen: Table = {}
@@ -111,7 +111,7 @@ def find_pilot_row(trial: Trial, rows: Sequence[Search]) -> Search | None:
     """Return the nearest of a pilot's rows for a trial's algorithm and settings."""
     fitting = "", identify_settings(trial)
     rows = [row for row in rows if row.protocol in fitting]
-    return find_search(trial, protocols.CURRENT, rows)
+    return find_search(trial, protocols.find_for(trial), rows)
 
 
 def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
@@ -126,7 +126,8 @@ def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
 
 def is_added(trial: Trial) -> bool:
     """Return whether a trial's algorithm has no shipped search."""
-    return not find_search(trial, protocols.CURRENT, protocols.CURRENT.read_searches())
+    protocol = protocols.find_for(trial).tabulated
+    return not find_search(trial, protocol, protocol.read_searches())
 
 
 def identify_settings(trial: Trial) -> str:
@@ -156,31 +157,31 @@ def find_search(
     if table is None:
         if trial.optimizer.kind != "sgd" or trial.ranks_per_worker > 1:
             return None
-        if trial.protocol == protocols.DILUTED.version:
+        if protocol.has_formula:
             return formula.derive_search(trial, kind)
         table = protocol.read_searches()
+    keeps_form = protocol.keeps_form
     rows = [search for search in table if search.kind == kind]
     exact = [row for row in rows if row.accumulation == accumulation or is_baseline]
     known_ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
     ratio = known_ratio or protocols.SMALL_RATIO
     if known_ratio is None and trial.compute.parameters:
         ratio = ASSUMED_RATIOS.get(accumulation, SLOWEST_RATIO)
-    is_former = protocol is protocols.FORMER
-    may_be_late = is_former and known_ratio is None and ratio == protocols.SMALL_RATIO
-    late_ratios = protocols.FORMER_LATE_RATIOS if may_be_late else {}
+    may_be_late = known_ratio is None and ratio == protocols.SMALL_RATIO
+    late_ratios = protocol.late_ratios if may_be_late else {}
 
     def distance(search: Search) -> tuple[bool, float, bool, float]:
         size_distance = abs(math.log(compare_batches(trial, search)))
         assumed = late_ratios.get(search.ranks, ratio)
         delays = search_fit.compare_delays(trial, assumed, search.transfer_ratio)
         # A broadcast diverges on slow links at its rate for small messages.
-        is_small = search.transfer_ratio == protocols.SMALL_RATIO and not is_former
+        is_small = search.transfer_ratio == protocols.SMALL_RATIO and not keeps_form
         is_unfit = (
             is_small and facts.loses_messages and delays > search_fit.MAX_DELAY_FACTOR
         )
         return is_unfit, size_distance, search.accumulation != accumulation, delays
 
-    return min(exact if exact or is_former else rows, key=distance, default=None)
+    return min(exact if exact or keeps_form else rows, key=distance, default=None)
 
 
 def compare_batches(trial: Trial, search: Search) -> float:
@@ -216,8 +217,7 @@ def _needs_searched_epochs(trial: Trial) -> bool:
 def _build_record(
     trial: Trial, search: Search, protocol: Protocol, chosen: Table
 ) -> SearchRecord:
-    is_diluted = protocol is protocols.DILUTED
-    batch = trial.problem.batch if is_diluted else protocol.problem["batch"]
+    batch = trial.problem.batch if protocol.has_formula else protocol.problem["batch"]
     record = SearchRecord(
         fingerprint=search.protocol,
         backend="simulator",

@@ -78,8 +78,7 @@ class Variants:
     ) -> list[Trial]:
         """Return the trials with the names of their conditions, each only once."""
         has_variants = self.options or self.further.large or self.further.named
-        is_sweep = has_variants or self.protocol
-        if is_sweep and self.protocol is not protocols.FORMER:
+        if (has_variants or self.protocol) and not self.further.is_frozen:
             trials = conditions.without_idle_slowdowns(trials, excluded)
         return list(map(conditions.with_name, trials) if has_variants else trials)
 

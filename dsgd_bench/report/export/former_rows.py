@@ -14,7 +14,7 @@ from msgspec import structs
 from dsgd_bench.analysis.labels import PARAMETERS_KEY, REFERENCE_BATCH_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.config.cells import forms, resolve
-from dsgd_bench.config.cells.protocols import CURRENT, FORMER
+from dsgd_bench.config.cells.protocols import FORMER, SHIPPED
 from dsgd_bench.config.cells.searches import EPOCHS, LR, MOMENTUM
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.cell import CellSpec
@@ -88,9 +88,9 @@ def _with_first_settings(trial: TrialInfo) -> TrialInfo:
         factors |= {"optimizer.nesterov": False, REFERENCE_BATCH_KEY: batch * size}
     elif factors[LR] == defaults[LR]:  # only a written rate was kept from growing
         factors[REFERENCE_BATCH_KEY] //= count
-    if factors["problem.batch"] == CURRENT.problem["batch"]:
+    if factors["problem.batch"] == SHIPPED.problem["batch"]:
         factors[REFERENCE_BATCH_KEY] *= (
-            FORMER.problem["batch"] // CURRENT.problem["batch"]
+            FORMER.problem["batch"] // SHIPPED.problem["batch"]
         )
 
     growth = size / REFERENCE_RANKS * round(math.sqrt(count), 1)

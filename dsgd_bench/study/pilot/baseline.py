@@ -73,7 +73,9 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
         TIGHT_INTERVALS if runs.is_stacked and not has_budget else BUDGET_INTERVALS
     )
     interval = runs.budget_epochs / BUDGET_INTERVALS
-    momentum = derived_rows.find_momentum(batches, runs.reference.optimizer)
+    momentum = derived_rows.find_momentum(
+        batches, runs.reference.optimizer, runs.protocol
+    )
     lr = _minimize_loss(runs, batches, momentum, MEDIAN_INTERVALS * interval)
     budget = intervals * interval
     seeds = runs.list_seeds(16, 3)
@@ -110,7 +112,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     ):
         if (count := int(batches * factor)) >= 1:
             guess = derived_rows.guess_baseline(
-                count, searches, runs.reference.optimizer
+                count, searches, runs.reference.optimizer, runs.protocol
             )
             start = guess.lr, guess.momentum
             searches.append(

@@ -99,8 +99,9 @@ def _find_kept_target(study: Study, results: Path) -> float | None:
 
     A target of its own would be easier for a worse rate, and could make it look faster.
     """
-    is_current = protocols.find(study.tables) is protocols.CURRENT
-    if not (is_current and TARGET in resolve.list_for_pilot(study)):
+    protocol = protocols.find(study.tables)
+    has_own_rows = protocol and protocol.pilots_each_row
+    if not (has_own_rows and TARGET in resolve.list_for_pilot(study)):
         return None
     if record.read(_locate(study, list_references(study), results)):
         return None
@@ -117,13 +118,19 @@ def _with_target(study: Study, loss: float) -> Study:
 def _locate(study: Study, references: Sequence[Trial], results: Path) -> Path:
     keys = resolve.list_for_pilot(study)
     if gives_own_rows(study, references):
-        keys.append(protocols.CURRENT.name)
+        keys.append(find_protocol(study).name)
     return record.locate(results / study.name, references, keys)
+
+
+def find_protocol(study: Study) -> protocols.Protocol:
+    """Return the version from whose searches a pilot derives its rows."""
+    return protocols.find(study.tables) or protocols.SHIPPED
 
 
 def gives_own_rows(study: Study, references: Sequence[Trial]) -> bool:
     """Return whether each algorithm gets its own rate, instead of a shared one."""
-    if protocols.find(study.tables) is not protocols.CURRENT or len(references) > 1:
+    protocol = protocols.find(study.tables)
+    if not (protocol and protocol.pilots_each_row) or len(references) > 1:
         return False
     optimizers = sweep.alternatives(study.tables.get("optimizer", {}))
     return not any(map(resolve.writes_rate, optimizers))
@@ -180,15 +187,16 @@ def _add_rows(
         gives_own_rows(study, references) and (chosen.searches or chosen is NO_CHOICES)
     ):
         return chosen
-    runs = PilotRuns(references[0], setup.results)
+    protocol = find_protocol(study)
+    runs = PilotRuns(references[0], setup.results, protocol=protocol)
     sources = resolve.read_sources(study.tables, study.path.parent)
     if sources.is_searched:  # the shipped rates do not follow a written target either
         runs = runs.with_target(sources.defaults[TARGET]["loss"])
     elif chosen.target_loss is not None:
         runs = runs.with_target(chosen.target_loss)
     derived = [
-        derived_rows.derive(row, chosen.searches, runs.reference.optimizer)
-        for row in (protocols.CURRENT.read_searches() if chosen.searches else ())
+        derived_rows.derive(row, chosen.searches, runs.reference.optimizer, protocol)
+        for row in (protocol.read_searches() if chosen.searches else ())
     ]
     tasks = {}
     if not any(map(search_runs.needs_gpu, study.trials)):  # the simulator has none
@@ -265,7 +273,8 @@ def _run_pilot(
     with tempfile.TemporaryDirectory(
         prefix=files.SCRATCH_PREFIX, dir=folder
     ) as scratch:
-        pilots = [PilotRuns(trial, Path(scratch), machine) for trial in references]
+        protocol = find_protocol(study)
+        pilots = [PilotRuns(x, Path(scratch), machine, protocol) for x in references]
         has_own_rows = gives_own_rows(study, references)
         _announce_start(pilots, setup, has_own_rows=has_own_rows)
         for runs in pilots:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import structs
 
 from dsgd_bench.algorithms import BASELINE
-from dsgd_bench.config.cells.protocols import CURRENT, Search
+from dsgd_bench.config.cells.protocols import SHIPPED, Protocol, Search
 from dsgd_bench.spec.trial import OptimizerSpec
 
 
@@ -25,15 +25,17 @@ def find_nearest(rows: Iterable[Search], batches: int) -> Search:
     return min(rows, key=lambda row: abs(math.log(count_batches(row) / batches)))
 
 
-def find_shipped_baseline(batches: int) -> Search:
+def find_shipped_baseline(batches: int, protocol: Protocol = SHIPPED) -> Search:
     """Return all-reduce's shipped search with the nearest global batch."""
-    rows = (row for row in CURRENT.read_searches() if row.kind == BASELINE)
+    rows = (row for row in protocol.read_searches() if row.kind == BASELINE)
     return find_nearest(rows, batches)
 
 
-def find_momentum(batches: int, optimizer: OptimizerSpec) -> float:
+def find_momentum(batches: int, optimizer: OptimizerSpec, protocol: Protocol) -> float:
     """Return all-reduce's momentum for a global batch."""
-    return find_shipped_baseline(batches).momentum if optimizer.kind == "sgd" else 0.0
+    if optimizer.kind != "sgd":
+        return 0.0
+    return find_shipped_baseline(batches, protocol).momentum
 
 
 def match_baseline(row: Search, baselines: Sequence[Search]) -> float:
@@ -43,21 +45,27 @@ def match_baseline(row: Search, baselines: Sequence[Search]) -> float:
 
 
 def guess_baseline(
-    batches: int, searched: Sequence[Search], optimizer: OptimizerSpec
+    batches: int,
+    searched: Sequence[Search],
+    optimizer: OptimizerSpec,
+    protocol: Protocol,
 ) -> Search:
     """Return the settings with which the search of another global batch starts."""
     shipped = structs.replace(
-        find_shipped_baseline(batches), ranks=1, accumulation=batches
+        find_shipped_baseline(batches, protocol), ranks=1, accumulation=batches
     )
-    return derive(shipped, searched, optimizer)
+    return derive(shipped, searched, optimizer, protocol)
 
 
 def derive(
-    shipped: Search, searched: Sequence[Search], optimizer: OptimizerSpec
+    shipped: Search,
+    searched: Sequence[Search],
+    optimizer: OptimizerSpec,
+    protocol: Protocol,
 ) -> Search:
     """Return a shipped row for the problem on which all-reduce was `searched`."""
     own = find_nearest(searched, count_batches(shipped))
-    digits = find_shipped_baseline(count_batches(own))
+    digits = find_shipped_baseline(count_batches(own), protocol)
     if optimizer.kind == "sgd":
         lr, momentum = own.lr * shipped.lr / digits.lr, shipped.momentum
     else:

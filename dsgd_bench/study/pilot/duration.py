@@ -25,7 +25,8 @@ def estimate_seconds(study: Study, machine: Machine | None) -> float | None:
     estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
     estimates = [estimate(runs) for runs in pilots if is_open]
     if has_own_rows and not any(map(search_runs.needs_gpu, study.trials)):
-        runs = PilotRuns(references[0], Path())
+        protocol = calibration.find_protocol(study)
+        runs = PilotRuns(references[0], Path(), protocol=protocol)
         tasks = other_rows.list_tasks(study, runs, _guess_rows(runs) if is_open else [])
         estimates += [task.estimate_seconds() for task in tasks]
     return None if None in estimates else sum(filter(None, estimates))
@@ -36,7 +37,7 @@ def _guess_rows(runs: PilotRuns) -> list[protocols.Search]:
     reference, budget = runs.reference, runs.budget_epochs
     batches = reference.ranks * reference.compute.accumulation
     searched = structs.replace(
-        derived_rows.find_shipped_baseline(batches),
+        derived_rows.find_shipped_baseline(batches, runs.protocol),
         ranks=1,
         accumulation=batches,
         budget=budget,
@@ -44,6 +45,6 @@ def _guess_rows(runs: PilotRuns) -> list[protocols.Search]:
         protocol="",  # or the derived rows would count as searches
     )
     return [
-        derived_rows.derive(row, [searched], reference.optimizer)
-        for row in protocols.CURRENT.read_searches()
+        derived_rows.derive(row, [searched], reference.optimizer, runs.protocol)
+        for row in runs.protocol.read_searches()
     ]

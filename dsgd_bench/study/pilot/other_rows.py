@@ -20,7 +20,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config.cells import formula, open_forms, searches
-from dsgd_bench.config.cells.protocols import CURRENT, DILUTED, SMALL_RATIO, Search
+from dsgd_bench.config.cells.protocols import SMALL_RATIO, Search, find_for
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.own_batch import ACCUMULATION
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, Study, Trial
@@ -159,7 +159,8 @@ def list_tasks(
     study: Study, runs: PilotRuns, derived: Sequence[Search]
 ) -> list[RowTask]:
     """Return the checks and searches for a study; the digits have no `derived` rows."""
-    baselines = [r for r in derived or CURRENT.read_searches() if r.kind == BASELINE]
+    protocol = runs.protocol
+    baselines = [r for r in derived or protocol.read_searches() if r.kind == BASELINE]
     tasks = {}
     for trial in open_forms.unfold(study.trials):
         if not searches.takes_pilot_row(trial, runs.reference.optimizer.kind):
@@ -167,12 +168,12 @@ def list_tasks(
         if searches.is_added(trial):
             row, algorithm = _guess_added_row(trial, baselines), _without_form(trial)
         else:
-            nearest = searches.find_search(trial, CURRENT, derived)
+            nearest = searches.find_search(trial, protocol, derived)
             if not (nearest and (checked := find_checked_row(nearest, derived))):
                 continue
             row, facts = checked, ALGORITHMS[checked.kind]
             settings = {key: default for key, (_, default) in facts.settings.items()}
-            settings |= CURRENT.settings.get(row.kind, {})
+            settings |= protocol.settings.get(row.kind, {})
             algorithm = AlgorithmSpec(row.kind, settings, facts.rule)
         if row not in tasks and row.ranks * trial.problem.batch <= runs.problem.samples:
             highest_lr = derived_rows.match_baseline(row, baselines)
@@ -219,7 +220,7 @@ def apply_checks(
 
 def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
     ranks, count = min(trial.ranks, MAX_SEARCHED_RANKS), trial.compute.accumulation
-    if trial.protocol == DILUTED.version:
+    if find_for(trial).has_formula:
         ranks = min(trial.ranks, MAX_DILUTED_RANKS)
         baseline = formula.derive_row(trial, BASELINE, ranks, count)
     else:

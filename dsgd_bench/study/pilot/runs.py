@@ -19,7 +19,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import networks, read_study, sweep
 from dsgd_bench.config.cells import resolve
-from dsgd_bench.config.cells.protocols import SMALL_RATIO, Search
+from dsgd_bench.config.cells.protocols import SHIPPED, SMALL_RATIO, Protocol, Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.sweep import Table
@@ -99,11 +99,14 @@ class PilotRuns:
         Holds the trace of a run on MPI until it has been read.
     machine : Machine, optional
         Launches an MPI rank for each run. Without it, they are simulated on the CPU.
+    protocol : Protocol
+        The version whose searches give the momentum and the first guesses.
     """
 
     reference: Trial
     folder: Path
     machine: Machine | None = None
+    protocol: Protocol = SHIPPED
 
     @property
     def problem(self) -> Problem:

@@ -18,15 +18,12 @@ from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.problems.base import Problem, Stackable
+from dsgd_bench.problems.base import Problem, Stackable, extras_of
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.simulation import simulate_in_memory
 from dsgd_bench.study.stacked.curves import Curve, CurveRecorder
 from dsgd_bench.study.stacked.problem import RunSettings, StackedProblem
 from dsgd_bench.trace import Shard
-
-GENERATED = "generated"
-"""The data set that depends on the seed."""
 
 MAX_STACK_BYTES = 2**21
 """Size of a stack beyond which its arithmetic costs far more than its events."""
@@ -75,15 +72,9 @@ def train(  # noqa: PLR0913 (independent options)
 
 def can_stack(trial: Trial, problem: Problem) -> bool:
     """Return whether the models of one vector would train as they do alone."""
-    settings = trial.problem.settings
-    has_fixed_data = (
-        settings.get("file")
-        or settings.get("data", GENERATED) != GENERATED
-        or trial.problem.kind == "diluted-digits"
-    )
     return (
         isinstance(problem, Stackable)
-        and bool(has_fixed_data)
+        and extras_of(problem).can_stack_seeds
         and ALGORITHMS[trial.algorithm.kind].elementwise
         and not (trial.optimizer.clip or trial.optimizer.uses_torch)
         and not trial.compute.parameters

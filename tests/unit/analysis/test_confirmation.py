@@ -190,7 +190,7 @@ def test_a_search_predicts_the_samples_only_of_its_own_training(change, applies)
     (trial,) = read_study("sweep", changes).trials
     (search,) = (
         row
-        for row in protocols.CURRENT.read_searches()
+        for row in protocols.SHIPPED.read_searches()
         if (row.kind, row.ranks, row.accumulation) == ("allreduce", 8, 1)
     )
     expected = (search.epochs, search.seeds) if applies else None

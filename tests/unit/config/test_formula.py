@@ -42,7 +42,7 @@ def test_every_cell_follows_its_own_protocol_without_a_pilot():
 
 def test_formula_has_the_rows_of_the_searches():
     assert formula.CONSTANTS.keys() == {
-        search.kind for search in protocols.CURRENT.read_searches()
+        search.kind for search in protocols.SHIPPED.read_searches()
     }
 
 

@@ -7,7 +7,7 @@ from dsgd_bench import simulate
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import resolve, search_fit
-from dsgd_bench.config.cells.protocols import CURRENT
+from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.errors import ConfigError
@@ -15,7 +15,7 @@ from dsgd_bench.report.tables import applied_settings
 
 CELL = "algorithm.kind=sgp", "slowdown.kind=none", "study.ranks=8"
 
-(SEARCH,) = (x for x in CURRENT.read_searches() if (x.kind, x.ranks) == ("sgp", 8))
+(SEARCH,) = (x for x in SHIPPED.read_searches() if (x.kind, x.ranks) == ("sgp", 8))
 SEARCHED = SEARCH.lr, SEARCH.momentum, True
 
 

@@ -11,7 +11,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import adpsgd
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.cells import problem_parts
-from dsgd_bench.config.cells.protocols import CURRENT
+from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.pilot import baseline, derived_rows, duration, other_rows, rules
@@ -296,7 +296,7 @@ def test_a_plug_in_copy_of_ad_psgd_needs_as_few_epochs():
     assert "; about " in line
     (row,) = find_record(read_study("sweep", changes), Path("results")).searches
     (shipped,) = (
-        r for r in CURRENT.read_searches() if (r.kind, r.ranks) == ("adpsgd", 8)
+        r for r in SHIPPED.read_searches() if (r.kind, r.ranks) == ("adpsgd", 8)
     )
     assert row.epochs == pytest.approx(shipped.epochs, rel=0.15)
     assert (trial.optimizer.lr, trial.origins["rate"]) == (row.lr, "searched")

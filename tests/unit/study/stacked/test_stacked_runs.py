@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_study
-from dsgd_bench.config.cells.protocols import CURRENT
+from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.study import simulation
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import MOMENTA, RATE_RATIO, search_grid
@@ -19,13 +19,13 @@ OTHERS = [RunSettings(1e6, 0.9, 5), RunSettings(0.01, 0.5, 6)]
 
 def build_trial(kind, *changes):
     tables = {
-        "problem": CURRENT.problem | {"batch": 16},
-        "optimizer": CURRENT.optimizer | {"lr": 0.1, "momentum": 0.9},
-        "measure": CURRENT.measure | {"target": {"loss": 0.6}, "snapshots": 4},
+        "problem": SHIPPED.problem | {"batch": 16},
+        "optimizer": SHIPPED.optimizer | {"lr": 0.1, "momentum": 0.9},
+        "measure": SHIPPED.measure | {"target": {"loss": 0.6}, "snapshots": 4},
         "study": {"ranks": 3, "budget": {"steps": 40}, "seed": 7},
         "compute": {"mode": "emulated", "seconds": 0.004},
         "network": {"preset": "ethernet-10"},
-        "algorithm": {"kind": kind, **CURRENT.settings.get(kind, {})},
+        "algorithm": {"kind": kind, **SHIPPED.settings.get(kind, {})},
     }
     return read_study(tables, changes).trials[0]
 
