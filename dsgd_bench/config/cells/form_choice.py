@@ -102,8 +102,9 @@ def predict_samples(
         return math.inf  # a pilot's record has no infinity for a miss
     growth = searches.compare_batches(trial, search)
     if ALGORITHMS[trial.algorithm.kind].loses_messages:
-        ratio = search_fit.find_transfer_ratio(trial) or search.transfer_ratio
-        delays = search_fit.compare_delays(trial, ratio, search.transfer_ratio)
+        searched_ratio = searches.read_ratio(trial, search)
+        ratio = search_fit.find_transfer_ratio(trial) or searched_ratio
+        delays = search_fit.compare_delays(trial, ratio, searched_ratio)
         if delays > search_fit.MAX_DELAY_FACTOR or growth > search_fit.MAX_BATCH_FACTOR:
             return math.inf
     return search.epochs * max(growth, 1)

@@ -138,7 +138,7 @@ def _has_large_model(plain: Trial, options: FormsSpec) -> bool:
 
 def _double_while_cheap(counts: Sequence[int], plain: Trial) -> Sequence[int]:
     """Add the accumulations that a model with a large critical batch can afford."""
-    cheap = CHEAP_CRITICAL_SHARE * _count_critical_batches(plain) / plain.ranks
+    cheap = CHEAP_CRITICAL_SHARE * _count_critical_batches(plain) / plain.mpi_ranks
     doubled, limit = list(counts), min(cheap, MAX_CHEAP_ACCUMULATION)
     while MIN_DOUBLED_ACCUMULATION <= max(doubled) <= limit / 2:
         doubled.append(2 * max(doubled))
@@ -149,7 +149,7 @@ def _count_critical_batches(trial: Trial) -> float:
     """Return the batches of all ranks in the critical batch of the diluted digits."""
     settings = trial.problem.settings
     ranks: float = settings["critical_batch"] / settings["model_batch"]
-    return ranks * RANK_BATCH / trial.problem.batch
+    return ranks * RANK_BATCH / trial.rank_batch
 
 
 def _continue_doubling(counts: Sequence[int], plain: Trial) -> Sequence[int]:
@@ -164,7 +164,7 @@ def _continue_doubling(counts: Sequence[int], plain: Trial) -> Sequence[int]:
     doubled, limit = list(counts), float(MAX_STEP_BATCHES)
     if protocols.find_for(plain).has_formula:
         limit = max(limit, 2 * _count_critical_batches(plain))
-    while count < gradients and 2 * count * plain.ranks <= limit:
+    while count < gradients and 2 * count * plain.mpi_ranks <= limit:
         count *= 2
         doubled.append(count)
     return doubled

@@ -91,7 +91,10 @@ def derive_search(trial: Trial, kind: str) -> Search | None:
 def derive_row(
     trial: Trial, kind: str, ranks: int, accumulation: int, transfer_ratio: float = 0.0
 ) -> Search:
-    """Return the settings for the problem and the slowdown of a trial, at any size."""
+    """Return the settings for the problem and the slowdown of a trial, at any size.
+
+    The arguments count the trial's workers, their micro-batches and gradient times.
+    """
     settings = trial.problem.settings
     samples = count_samples(settings["critical_batch"], settings["model_batch"])
     dilution = samples / DIGITS_TRAINING_SAMPLES
@@ -99,8 +102,9 @@ def derive_row(
     constants = CONSTANTS[kind]
     if ranks * trial.problem.batch > samples:
         raise ConfigError(
-            f"{ranks} ranks are too far beyond the critical batch for the digits to "
-            f"stand in: use at most {samples // trial.problem.batch} ranks"
+            f"{ranks * trial.ranks_per_worker} ranks are too far beyond the critical "
+            f"batch for the digits to stand in: use at most "
+            f"{samples // trial.rank_batch} ranks"
         )
 
     noise = NOISE_STEPS / (ranks * real_batches)
@@ -131,8 +135,8 @@ def derive_row(
     return Search(
         kind,
         ranks,
-        accumulation,
-        transfer_ratio,
+        accumulation * trial.ranks_per_worker,
+        transfer_ratio * trial.ranks_per_worker,
         lr=rate * (1 - round(momentum, 4)),
         momentum=round(momentum, 4),
         budget=BUDGET_FACTOR * epochs,

@@ -28,11 +28,14 @@ SEARCHED_FIELDS = "version", "name", "problem", "optimizer", "measure", "setting
 class Search(Struct, frozen=True):
     """One row of a table of searches.
 
+    A row also holds for workers of several ranks. They count as its `ranks`, and
+    `Trial.step_rank_batches` as its `accumulation`.
+
     Attributes
     ----------
     transfer_ratio : float
-        A message's transfer time over the time of one gradient; 0 if the algorithm
-        computes the same models on any network.
+        A message's transfer time over the time that a worker takes for one rank's
+        batch; 0 if the algorithm computes the same models on any network.
     lr, momentum, budget : float
         The chosen settings. The rate is not scaled, and the budget is in epochs.
     epochs : float
@@ -81,7 +84,8 @@ class Protocol(Struct, frozen=True):
     is_recorded : bool
         Whether its trials store the version, which is then a part of their ids.
     takes_additions : bool
-        Whether it gets the forms and conditions that later releases add.
+        Whether it gets the forms and conditions that later releases add, and searched
+        settings for workers of several ranks.
     pilots_each_row : bool
         Whether a pilot gives each algorithm and each problem its own settings.
     trims_tables : bool

@@ -60,8 +60,8 @@ def _count_sharing(trial: Trial) -> float:
     """Return the mean number of such messages on the link of a node."""
     if not trial.protocol or trial.planned_nodes < 2:
         return 1.0
-    local, ranks = trial.ranks_per_node, trial.mpi_ranks
-    return local * (ranks - local) / (ranks - 1)
+    local, workers = max(1, trial.ranks_per_node // trial.ranks_per_worker), trial.ranks
+    return local * (workers - local) / (workers - 1) if workers > 1 else 1.0
 
 
 def compare_delays(trial: Trial, ratio: float, other_ratio: float) -> float:

@@ -117,11 +117,7 @@ def find_pilot_row(trial: Trial, rows: Sequence[Search]) -> Search | None:
 def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
     """Return whether a trial leaves its rate to a pilot with this optimizer."""
     is_open = bool(trial.protocol) and trial.origins["rate"] != "written"
-    return (
-        is_open
-        and trial.optimizer.kind == optimizer_kind
-        and trial.ranks_per_worker == 1
-    )
+    return is_open and trial.optimizer.kind == optimizer_kind
 
 
 def is_added(trial: Trial) -> bool:
@@ -148,14 +144,18 @@ def find_search(
 ) -> Search | None:
     """Return the search of a trial's form with the nearest size, and then network.
 
-    Without a `table`, the diluted digits get the row of their formula.
+    Without a `table`, the diluted digits get the row of their formula. A worker of g
+    ranks gets the row of one rank with g times its batch.
     """
-    facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.compute.accumulation
+    facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.step_rank_batches
+    is_grouped = trial.ranks_per_worker > 1
     # The models of every form of all-reduce depend only on the global batch.
     is_baseline = BASELINE in (facts.name, facts.form_of) or facts.balances
     kind = BASELINE if is_baseline and not facts.is_plugin else trial.algorithm.kind
     if table is None:
-        if trial.optimizer.kind != "sgd" or trial.ranks_per_worker > 1:
+        if trial.optimizer.kind != "sgd" or (
+            is_grouped and not protocol.takes_additions
+        ):
             return None
         if protocol.has_formula:
             return formula.derive_search(trial, kind)
@@ -166,27 +166,35 @@ def find_search(
     known_ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
     ratio = known_ratio or protocols.SMALL_RATIO
     if known_ratio is None and trial.compute.parameters:
-        ratio = ASSUMED_RATIOS.get(accumulation, SLOWEST_RATIO)
+        ratio = ASSUMED_RATIOS.get(trial.compute.accumulation, SLOWEST_RATIO)
     may_be_late = known_ratio is None and ratio == protocols.SMALL_RATIO
     late_ratios = protocol.late_ratios if may_be_late else {}
 
-    def distance(search: Search) -> tuple[bool, float, bool, float]:
+    def distance(search: Search) -> tuple[bool, float, bool, float, float]:
         size_distance = abs(math.log(compare_batches(trial, search)))
         assumed = late_ratios.get(search.ranks, ratio)
-        delays = search_fit.compare_delays(trial, assumed, search.transfer_ratio)
+        delays = search_fit.compare_delays(trial, assumed, read_ratio(trial, search))
         # A broadcast diverges on slow links at its rate for small messages.
         is_small = search.transfer_ratio == protocols.SMALL_RATIO and not keeps_form
         is_unfit = (
             is_small and facts.loses_messages and delays > search_fit.MAX_DELAY_FACTOR
         )
-        return is_unfit, size_distance, search.accumulation != accumulation, delays
+        # Groups have accumulations that no search has, such as 3 or 16.
+        workers = abs(math.log(search.ranks / trial.ranks)) if is_grouped else 0.0
+        has_other_form = search.accumulation != accumulation
+        return is_unfit, size_distance, has_other_form, workers, delays
 
     return min(exact if exact or keeps_form else rows, key=distance, default=None)
 
 
+def read_ratio(trial: Trial, search: Search) -> float:
+    """Return a search's transfer ratio in a trial's gradient times."""
+    return search.transfer_ratio / trial.ranks_per_worker
+
+
 def compare_batches(trial: Trial, search: Search) -> float:
     """Return a trial's global batch over that of a search."""
-    batches = trial.ranks * trial.mean_step_batch / trial.problem.batch
+    batches = trial.ranks * trial.mean_step_batch / trial.rank_batch
     return batches / search.ranks / search.accumulation
 
 
@@ -217,7 +225,7 @@ def _needs_searched_epochs(trial: Trial) -> bool:
 def _build_record(
     trial: Trial, search: Search, protocol: Protocol, chosen: Table
 ) -> SearchRecord:
-    batch = trial.problem.batch if protocol.has_formula else protocol.problem["batch"]
+    batch = trial.rank_batch if protocol.has_formula else protocol.problem["batch"]
     record = SearchRecord(
         fingerprint=search.protocol,
         backend="simulator",
@@ -233,7 +241,7 @@ def _build_record(
         compared=False,
         crossing="sustained",
         spread=_estimate_spread(search, protocol),
-        transfer_ratio=search.transfer_ratio or None,
+        transfer_ratio=read_ratio(trial, search) or None,
         global_batch=search.ranks * search.accumulation * batch,
     )
     is_slowed = trial.slowdown != SlowdownSpec(links=trial.slowdown.links)

@@ -175,7 +175,7 @@ def list_tasks(
             settings = {key: default for key, (_, default) in facts.settings.items()}
             settings |= protocol.settings.get(row.kind, {})
             algorithm = AlgorithmSpec(row.kind, settings, facts.rule)
-        if row not in tasks and row.ranks * trial.problem.batch <= runs.problem.samples:
+        if row not in tasks and row.ranks * trial.rank_batch <= runs.problem.samples:
             highest_lr = derived_rows.match_baseline(row, baselines)
             tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm), highest_lr)
     return list(tasks.values())
@@ -224,7 +224,7 @@ def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
         ranks = min(trial.ranks, MAX_DILUTED_RANKS)
         baseline = formula.derive_row(trial, BASELINE, ranks, count)
     else:
-        baseline = derived_rows.find_nearest(baselines, ranks * count)
+        baseline = derived_rows.find_nearest(baselines, ranks * trial.step_rank_batches)
     ratio = SMALL_RATIO
     if trial.compute.parameters:
         ratio = searches.ASSUMED_RATIOS.get(count, searches.SLOWEST_RATIO)
@@ -232,8 +232,8 @@ def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
         baseline,
         kind=trial.algorithm.kind,
         ranks=ranks,
-        accumulation=count,
-        transfer_ratio=ratio,
+        accumulation=trial.step_rank_batches,
+        transfer_ratio=ratio * trial.ranks_per_worker,
         lr=START_RATE_FACTOR * baseline.lr,
         budget=BUDGET_FACTORS[0] * baseline.budget,
         protocol=searches.identify_settings(trial),

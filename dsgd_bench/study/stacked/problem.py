@@ -56,6 +56,7 @@ class StackedProblem(ProblemExtras):
             for rank in range(trial.ranks)
         ]
         self._rank = self._step = 0
+        self._group_size = trial.ranks_per_worker
 
         self._rules: list[tuple[slice, SgdRule]] = []
         start = 0
@@ -78,7 +79,7 @@ class StackedProblem(ProblemExtras):
 
     def set_step(self, rank: int, step: int) -> None:
         """Select the batches and the momentum buffer of the next gradient."""
-        self._rank, self._step = rank, step
+        self._rank, self._step = rank // self._group_size, step
 
     def gradient(
         self, x: Array, _: Indices, out: Array, ready: ReadyCallback | None = None

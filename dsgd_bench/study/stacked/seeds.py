@@ -59,8 +59,8 @@ def find_obstacle(trial: Trial) -> str:
         return "they would take too long for this model"
     if trial.budget.seconds:
         return "the budget is a time"
-    if trial.failures.is_active or trial.ranks_per_worker > 1:
-        return "workers fail, or have several ranks"
+    if trial.failures.is_active:
+        return "workers fail"
     return ""
 
 
@@ -112,6 +112,7 @@ def build_trial(trial: Trial, run: RunMetrics) -> Trial:
     return structs.replace(
         simulated,
         seed=trial.seed,
+        ranks_per_worker=trial.ranks_per_worker,  # a group waits for its slowest rank
         compute=compute,
         slowdown=trial.slowdown,
         network=_build_network(trial, run),
@@ -137,9 +138,11 @@ def _build_network(trial: Trial, run: RunMetrics) -> NetworkSpec:
     network, model_bytes = trial.network, run.traffic.model_bytes or 0
     if network is None:
         network = get_preset(DEFAULT_PRESET)
+        local_workers = 1
         if run.trial.nodes > 1:
-            per_node = math.ceil(trial.ranks / run.trial.nodes)
-            network = structs.replace(network, ranks_per_node=per_node)
+            local_workers = math.ceil(trial.ranks / run.trial.nodes)
+        per_node = local_workers * trial.ranks_per_worker
+        network = structs.replace(network, ranks_per_node=per_node)
         # The all-reduce of a small model shows only how the ranks were scheduled.
         is_large = trial.compute.parameters and not trial.slowdown.links.label
         if is_large and run.target.all_reduce:
