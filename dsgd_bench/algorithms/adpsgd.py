@@ -40,7 +40,7 @@ PAPER_TIMES = PaperTimes("adpsgd", {1.0: 1.22, 2.0: 1.28, 10.0: 1.33, 100.0: 1.3
     "adpsgd",
     Facts(
         display_name="AD-PSGD",
-        forms=[Form("large-messages", "adpsgd-shared")],
+        forms=[Form("large-messages", "adpsgd-shared"), Form("nodes")],
         paper="arXiv:1710.06952, Algorithm 1",
         traits={"asynchronous", "mean-preserving", "consensus", "undirected"},
         vectors=3,

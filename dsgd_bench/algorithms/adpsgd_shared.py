@@ -28,7 +28,7 @@ from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.adpsgd import PAPER_TIMES
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.buffers import gradient_buffer
-from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.algorithms.facts import Facts, Form
 from dsgd_bench.algorithms.partners import PartnerChoice, choose_partners
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.fused_update import create_fused_update
@@ -42,6 +42,7 @@ from dsgd_bench.spec.search_space import SearchSpace
     "adpsgd-shared",
     Facts(
         display_name="shared AD-PSGD",
+        forms=[Form("nodes")],
         is_extension=True,
         form_of="adpsgd",
         paper="arXiv:1710.06952",

@@ -26,7 +26,7 @@ Fixed point  sum_i r_i g_i(x) = 0, with r_i the gradients per second of worker i
 from dsgd_bench.algorithms import bounds
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
 from dsgd_bench.algorithms.buffers import gradient_buffer, is_memory_scarce
-from dsgd_bench.algorithms.facts import Facts, Setup
+from dsgd_bench.algorithms.facts import Facts, Form, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.sums.running_sums import RunningSums, suits_running_sums
 from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
@@ -48,6 +48,7 @@ def models_sent(setup: Setup) -> tuple[float, float]:
     "dasgd",
     Facts(
         display_name="DASGD",
+        forms=[Form("nodes")],
         paper="arXiv:2309.03754",
         traits={
             "asynchronous",

@@ -84,6 +84,7 @@ FORM_CONDITIONS = {
     "large-messages": "the study emulates a size, or sets forms.large_model",
     "straggler": "some ranks, but not all, are slower by a constant factor",
     "random-delays": "the slowdown differs from step to step",
+    "nodes": "several nodes have several ranks each, which then act as one worker",
 }
 """Allowed values of `Form.when`."""
 
@@ -230,7 +231,7 @@ class Form(Struct, frozen=True):
     ----------
     when : str
         Its condition. With ``large-messages``, it replaces the plain algorithm. With a
-        ``straggler`` or ``random-delays``, it runs beside it.
+        ``straggler``, ``random-delays`` or ``nodes``, it runs beside it.
     kind : str
         Another algorithm that runs instead, and whose `Facts.form_of` names this one.
         A plug-in names a function of its own file.

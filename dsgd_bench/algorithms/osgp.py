@@ -46,7 +46,7 @@ import numpy as np
 
 from dsgd_bench.algorithms import bounds, facts
 from dsgd_bench.algorithms.base import Steps, Worker, algorithm
-from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Setup
+from dsgd_bench.algorithms.facts import Bound, BoundInputs, Facts, Form, Setup
 from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.fused_update import create_fused_update
 from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
@@ -84,6 +84,7 @@ def gpu_vectors(setup: Setup) -> int:
     "osgp",
     Facts(
         display_name="OSGP",
+        forms=[Form("nodes")],
         form_of="sgp",
         paper="arXiv:1811.10792",
         traits={"asynchronous", "push-sum"},

@@ -76,7 +76,7 @@ def lower_bound(case: BoundInputs) -> Bound | None:
     "sgp",
     Facts(
         display_name="SGP",
-        forms=[Form("large-messages", "osgp")],
+        forms=[Form("large-messages", "osgp"), Form("nodes")],
         paper="arXiv:1811.10792, Algorithm 1",
         traits={"synchronous", "push-sum", "mean-preserving"},
         vectors=5,

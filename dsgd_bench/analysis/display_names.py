@@ -12,6 +12,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config import naming
+from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.cells.conditions import LARGE_MESSAGES_NAME
 from dsgd_bench.slowdowns.kinds import NoSlowdown
 from dsgd_bench.spec import communication
@@ -161,8 +162,15 @@ def _describe_row(family: str, trial: TrialInfo) -> tuple[str, ...]:
             part.startswith(ACCUMULATION_PART) or (is_chosen and part not in written)
         ):
             parts.append(part)
-    groups = labels.format_settings(trial.factors, [labels.GROUP_KEY])
+    groups = name_groups(trial)
     return (*parts, groups) if groups else tuple(parts)
+
+
+def name_groups(trial: TrialInfo) -> str:
+    """Return "one worker per node", "groups of 4" if that is written, or ``""``."""
+    if trial.cell.is_per_node:
+        return node_forms.NAME
+    return labels.format_settings(trial.factors, [labels.GROUP_KEY])
 
 
 def _list_swept_keys(forms: Sequence[TrialInfo]) -> set[str]:

@@ -184,8 +184,12 @@ def varying_fixed_keys(trials: Sequence["TrialInfo"]) -> list[str]:
     """Return the `varying_keys` of trials, ignoring the values that a search chose.
 
     The forms and conditions that are a `CellSpec.addition` bring in no key that other
-    trials have, and so rename none of these.
+    trials have, and so rename none of these. Those with one worker per node bring in
+    only `GROUP_KEY`.
     """
+    flat = [trial for trial in trials if not trial.cell.is_per_node]
+    if 0 < len(flat) < len(trials):
+        return sorted({*varying_fixed_keys(flat), GROUP_KEY})
     usual = [trial for trial in trials if not trial.cell.addition]
     if len(usual) in (0, len(trials)):
         return _varying_within_problems(trials)

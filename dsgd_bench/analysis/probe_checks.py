@@ -36,12 +36,16 @@ STALL_FACTOR = 2.0
 
 
 class Timing(NamedTuple):
-    """A probe's mean seconds per step, gradient and update, and of one all-reduce."""
+    """A probe's mean seconds per step, gradient and update, and of one all-reduce.
+
+    `group` is the part of a step that the transfers within a worker take.
+    """
 
     step: float
     gradient: float
     update: float
     all_reduce: float | None
+    group: float = 0.0
 
 
 class Probe(NamedTuple):
@@ -77,9 +81,9 @@ def read_probe(folder: TrialFolder) -> Probe:
         run = summarize(trace)
         workers = trace.trial.ranks - run.trial.servers
         end = trace.trial.budget.steps or 0
-        steps, gradients, updates = (
+        steps, gradients, updates, transfers = (
             trace[name][:workers, end - TIMED_STEPS : end]
-            for name in ("duration", "compute", "update")
+            for name in ("duration", "compute", "update", "group")
         )
     is_timed = steps > 0
     if not is_timed.any():
@@ -90,7 +94,9 @@ def read_probe(folder: TrialFolder) -> Probe:
     step, gradient, update = (
         float(np.nanmean(seconds[kept])) for seconds in (steps, gradients, updates)
     )
-    timing = Timing(step, gradient, update, run.target.all_reduce)
+    is_grouped = trace.trial.ranks_per_worker > 1
+    group = float(np.nanmean(transfers[kept])) if is_grouped else 0.0
+    timing = Timing(step, gradient, update, run.target.all_reduce, group)
     return Probe(run, timing, bool(has_stalled))
 
 

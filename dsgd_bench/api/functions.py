@@ -17,7 +17,7 @@ from dsgd_bench.analysis import run_cache
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
-from dsgd_bench.config.cells import throttle
+from dsgd_bench.config.cells import node_forms, throttle
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
@@ -295,6 +295,7 @@ def _resolve_study(
         and ranks is None
         and groups.fits(study, node_sizes)
         and nodes.fits(study, allocation)
+        and node_forms.fits(study, nodes.NodeLayout((*node_sizes,), (*allocation,)))
     ):
         if not study.tables:  # a trial read from a trace keeps its recorded inputs
             return study

@@ -194,10 +194,12 @@ def describe_options(study: "Study") -> Iterator[str]:
     """Yield how the options that are easy to mistype were understood."""
     from dsgd_bench.analysis import stand_in
     from dsgd_bench.cli.critical_batch_option import KIND
+    from dsgd_bench.config.cells import node_forms
 
     diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == KIND}
     if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
         yield f"digits stand in for {batches}; both must be in samples, or in tokens"
+    yield from node_forms.explain_absence(study)
     yield from _describe_sweeps(study)
 
 

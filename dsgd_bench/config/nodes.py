@@ -10,7 +10,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.ranges import MAX_RANKS, RankCount
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.spec.trial import Study, Trial
 
 ALL = "all"
 """Value of ``study.ranks`` that takes all ranks of the enclosing job."""
@@ -64,6 +64,33 @@ class NodeLayout:
                 f"use at most {MAX_RANKS // size} nodes"
             )
         return (size,) * count
+
+    def distribute(self, trial: Trial) -> tuple[int, ...]:
+        """Return the ranks that a trial will have on each node; empty if unknown."""
+        ranks = trial.mpi_ranks
+        if trial.network is not None:
+            return _fill_nodes(ranks, [trial.ranks_per_node] * trial.planned_nodes)
+        if trial.nodes > len(self.allocation):
+            return _fill_nodes(ranks, [trial.ranks_per_node] * trial.nodes)
+        if ranks <= sum(self.allocation) or len(self.allocation) > 1:
+            return _fill_nodes(ranks, self.allocation)
+        if len(self.node_sizes) != 1:
+            return _fill_nodes(ranks, self.node_sizes)
+        count = math.ceil(ranks / self.node_sizes[0])
+        if self.allocation:  # the machine's launcher fills one node after another
+            return _fill_nodes(ranks, self.node_sizes * count)
+        # A submitted job spreads its ranks evenly over the fewest nodes.
+        size, larger = divmod(ranks, count)
+        return (size + 1,) * larger + (size,) * (count - larger)
+
+
+def _fill_nodes(ranks: int, capacities: Sequence[int]) -> tuple[int, ...]:
+    """Return the ranks on the first nodes that hold them; empty if they do not fit."""
+    sizes: list[int] = []
+    for capacity in capacities:
+        if remaining := ranks - sum(sizes):
+            sizes.append(min(capacity, remaining))
+    return tuple(sizes) if sum(sizes) == ranks else ()
 
 
 def worker_ranks(tables: Table) -> int:

@@ -28,6 +28,9 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
         Set if the trial stands beside those that release 0.10.0 ran: in a further
         ``condition``, as a further ``form``, or as the ``plain`` algorithm beside its
         forms. The names and columns of the other trials do not depend on it.
+    is_per_node : bool
+        Whether the trial is the form with one worker per node, which no other trial's
+        names or columns depend on either. A written group size does not set it.
     """
 
     condition: str = ""
@@ -35,3 +38,4 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     row: str = ""
     problem: NonNegativeInt = 0
     addition: Literal["", "condition", "form", "plain"] = ""
+    is_per_node: bool = False

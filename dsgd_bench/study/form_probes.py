@@ -222,6 +222,8 @@ def _predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
         timing.update,
         waits_for="none" if facts.keeps_step is False else waits_for,
         overlaps=bool(facts.overlapped_form_of) and "identical" not in facts.traits,
+        ranks_per_worker=form.ranks_per_worker,
+        group=timing.group,
     ).fit(SlowdownSpec(), probed_count, timing.step)
     is_modeled = form.slowdown.kind in step_model.MODELED_SLOWDOWNS
     slowdown = form.slowdown if is_modeled else SlowdownSpec()

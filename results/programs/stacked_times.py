@@ -104,13 +104,14 @@ def simplify(trial: Trial) -> Trial:
     seconds = trial.compute.seconds * trial.compute.accumulation
     sent = communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
     nbytes = round(4 * sent * trial.compute.parameters)
-    network = trial.network
+    network, group_size = trial.network, trial.ranks_per_worker
     if facts.synchronous:
         slowdown, seconds, nbytes = SlowdownSpec(), 1.0, protocols.MODEL_BYTES
-        network = get_preset(DEFAULT_PRESET)
+        network, group_size = get_preset(DEFAULT_PRESET), 1
     return replace(
         trial,
         ranks=ranks,
+        ranks_per_worker=group_size,
         algorithm=AlgorithmSpec(kind, settings, facts.rule),
         problem=replace(trial.problem, batch=batch),
         compute=ComputeSpec("emulated", seconds),

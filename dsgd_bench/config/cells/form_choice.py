@@ -49,13 +49,14 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
             rows[identify_row(trial)].append(trial)
         elif is_known and not options.probe:  # the form in float32
             is_plain = trial.cell.row.partition(", ")[0] == trial.algorithm.kind
-            if not (is_plain and options.plain == "all"):
+            if trial.cell.is_per_node or not (is_plain and options.plain == "all"):
                 slower.add(id(trial))
     for row in rows.values() if forms.choose_accumulations(tables) else ():
         usual = [trial for trial in row if trial.cell.addition != "form"] or row
         kept = [] if options.probe else [_find_released(usual)]
-        if kept and row[0].protocol and row[0].cell.addition == "condition":
-            kept = _list_close(row, piloted)  # no release has run it
+        is_unreleased = row[0].cell.addition == "condition" or row[0].cell.is_per_node
+        if kept and row[0].protocol and is_unreleased:
+            kept = _list_close(row, piloted)
         if options.probe or row[0].protocol or not row[0].compute.parameters:
             protocol = _find_guide(row[0])
             kept += [_find_best(x, protocol, piloted) for x in (usual, row)]

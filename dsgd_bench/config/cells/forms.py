@@ -7,7 +7,7 @@ A form never changes a setting that the study has written.
 Without ``forms.probe``, every accumulation trains in bfloat16, and the smallest one in
 float32 too. A condition of ``[large_messages]`` whose links are simulated or throttled
 trains fewer; see `form_choice`. On a link of ``[slowdown]``, the forms run beside the
-plain algorithms.
+plain algorithms. `node_forms` repeats the forms with one worker per node.
 """
 
 import math
@@ -104,7 +104,8 @@ def list_forms(
         found += [FormTable(form, "form") for form in further if form not in usual]
 
     scopes = ("all",) if plain.cell.table else ("all", "slowdowns")
-    if options.plain in scopes and has_large_messages and not options.probe:
+    adds_plain = options.plain in scopes and not plain.cell.is_per_node
+    if adds_plain and has_large_messages and not options.probe:
         # `open_forms.fold` adds the first form in float32, which may be the plain one.
         is_covered = (
             not is_frozen
@@ -177,12 +178,16 @@ def _list_tables(
     facts, slowdown = ALGORITHMS[plain.algorithm.kind], slowdown_facts(plain)
     has_healthy_rank = 0 < len(set(slowdown.named)) < plain.ranks
     is_lasting = plain.slowdown.kind == "constant" and slowdown.slows
+    has_condition = {
+        "random-delays": slowdown.random and slowdown.slows,
+        "nodes": plain.cell.is_per_node,
+    }
     variants = [(first, counts if all_accumulate else (1,))]
     for form in facts.forms:
         if form.when == "straggler" and is_lasting and has_healthy_rank:
             can_gain = plain.compute.balance_steps or not facts.balances
             accumulates = form.accumulates and can_gain
-        elif form.when == "random-delays" and slowdown.random and slowdown.slows:
+        elif has_condition.get(form.when):
             accumulates = form.accumulates
         else:
             continue

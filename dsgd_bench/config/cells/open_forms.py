@@ -96,7 +96,12 @@ def unfold(trials: Sequence[Trial]) -> list[Trial]:
 
 
 def close(study: Study) -> Study:
-    """Apply `resolve.close` to the forms that a new search has to cover."""
+    """Apply `resolve.close` to the forms that a new search has to cover.
+
+    A tuned study has one group size, so it lacks the forms with one worker per node.
+    """
+    flat = tuple(trial for trial in study.trials if not trial.cell.is_per_node)
+    study = structs.replace(study, trials=flat)
     if any(trial.choice for trial in study.trials):
         trials = form_choice.keep_best(unfold(study.trials), study.tables)
         study = structs.replace(study, trials=tuple(trials))

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from dsgd_bench.config import sweep, tuned
-from dsgd_bench.config.cells import conditions, forms, protocols
+from dsgd_bench.config.cells import conditions, forms, node_forms, protocols
 from dsgd_bench.config.exclusions import Exclusion, find_exclusion_reason
+from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
@@ -19,17 +20,22 @@ Build = Callable[[Table], Trial]
 
 @dataclass(frozen=True)
 class Variants:
-    """A study's ``[forms]``, its further conditions, and its protocol."""
+    """A study's ``[forms]``, its further conditions, and its protocol.
+
+    `layout` is None if the study has no forms with one worker per node.
+    """
 
     options: FormsSpec | None
     further: conditions.FurtherConditions
     protocol: protocols.Protocol | None
+    layout: NodeLayout | None
 
     @classmethod
-    def read(cls, tables: Table) -> "Variants":
+    def read(cls, tables: Table, layout: NodeLayout) -> "Variants":
         """Read them from a study's tables, or raise a `ConfigError`."""
         options, further = forms.read_options(tables), conditions.read_further(tables)
-        return cls(options, further, protocols.find(tables))
+        grouping = layout if node_forms.are_allowed(tables) else None
+        return cls(options, further, protocols.find(tables), grouping)
 
     def list_trials(
         self,
@@ -56,6 +62,7 @@ class Variants:
                 is_tuned or find_exclusion_reason(plain, exclusions)
             ):
                 yield from self._list_forms(condition, plain, build, self.options)
+                yield from self._list_node_forms(condition, plain, build, self.options)
             else:
                 yield plain
 
@@ -72,6 +79,17 @@ class Variants:
             if trial == plain or _is_possible(trial):
                 trials.append(trial)
         return trials or [plain]
+
+    def _list_node_forms(
+        self, table: Table, flat: Trial, build: Build, options: FormsSpec
+    ) -> list[Trial]:
+        size = node_forms.find_size(flat, self.layout) if self.layout else 0
+        if not size:
+            return []
+        table = sweep.merge(table, {"study": {"ranks_per_worker": size}})
+        cell = structs.replace(flat.cell, is_per_node=True)
+        grouped = structs.replace(build(table), cell=cell)
+        return self._list_forms(table, grouped, build, options)
 
     def finish(
         self, trials: Sequence[Trial], excluded: Sequence[conditions.Excluded]

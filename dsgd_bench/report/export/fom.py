@@ -140,7 +140,8 @@ def trial_names(
     an outdated rule version is omitted, as it was while that version was current,
     unless the trials include several versions of the same algorithm.
     """
-    varying = dict.fromkeys([*_varying_settings(rows), labels.ACCUMULATION_KEY])
+    flat = [row for row in rows if not row.trial.cell.is_per_node]
+    keys = [*_varying_settings(flat or rows), labels.ACCUMULATION_KEY]
     several_studies = len({row.trial.study for row in rows}) > 1
     present = {(row.trial.algorithm, row.trial.factors.get(RULE_KEY)) for row in rows}
     rule_counts = Counter(kind for kind, _ in present)
@@ -151,9 +152,10 @@ def trial_names(
         label = _label(row, former=former, with_rule=with_rule)
         parts += [part.replace(" ", "=", 1) for part in label.split(", ")]
         parts += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
+        own_keys = [labels.GROUP_KEY] if row.trial.cell.is_per_node else []
         parts += [
             f"{name}={_format_setting(row, name)}"
-            for name in varying
+            for name in dict.fromkeys([*keys, *own_keys])
             if _is_in_name(name, row)
         ]
         parts += [f"seed={row.trial.seed}"] * seeds

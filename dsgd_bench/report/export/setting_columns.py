@@ -28,7 +28,10 @@ LATEST = "latest"
 def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
     """Return the settings that were searched, or differ and have no standard column."""
     rows = list(rows)
+    flat = [row for row in rows if not row.trial.cell.is_per_node]
     usual = [row for row in rows if not row.trial.cell.addition]
+    if 0 < len(flat) < len(rows):
+        return names_by_release(flat)  # the group size has a standard column
     if len(usual) in (0, len(rows)):
         return _list_released_names(rows)
     columns = _list_released_names(usual)
