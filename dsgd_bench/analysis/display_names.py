@@ -58,15 +58,16 @@ def name_rows(entries: Sequence[Entry]) -> list[str]:
     the learning rate and the warm-up only where these distinguish two rows, so that an
     algorithm whose settings follow the size or the condition has one row.
     """
-    families: dict[str, dict[int, Entry]] = {}
+    families: dict[tuple[str, bool], dict[int, Entry]] = {}
     open_kinds = {entry.trial.algorithm for entry in entries if _has_open_width(entry)}
     entries = [
         _without_width(x) if x.trial.algorithm in open_kinds else x for x in entries
     ]
     for index, entry in enumerate(entries):
-        families.setdefault(_find_family(entry.trial), {})[index] = entry
+        key = _find_family(entry.trial), entry.trial.cell.is_per_node
+        families.setdefault(key, {})[index] = entry
     short_labels: dict[int, str] = {}
-    for family, members in families.items():
+    for (family, _), members in families.items():
         short_labels |= _shorten_labels(family, members)
 
     names = [name_label(short_labels[index]) for index in range(len(entries))]

@@ -3,6 +3,7 @@
 A form costs its step time, under the trial's slowdown, times its steps in the searches.
 The smallest accumulation is probed in each width, and gives the step times of the
 others. The cheapest form is then probed itself, until it is one that was measured.
+`node_choice` then compares a row's flat and grouped form.
 
 The probes' traces stay in the results folder, so that later jobs and repeats arrive at
 the same choice, unless `study.reuse.stored_probes` rejects them.
@@ -23,9 +24,10 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import form_choice, open_forms
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
+from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import FormChoice, SlowdownSpec, Study, Trial
-from dsgd_bench.study import lock
+from dsgd_bench.study import lock, node_choice
 from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.trace import checkpoint, trials
 from dsgd_bench.trace.trials import PROBES, TrialLocator
@@ -60,6 +62,7 @@ def choose_forms(
     -------
     Study
         Its trials stay open only if a probe has failed or the batch job is ending.
+        It lacks those that `node_choice` has omitted.
     dict of str to str
         The id of each trial whose probe has failed, and the reason.
     """
@@ -123,7 +126,40 @@ class _Choices:
         self._probes.record_round(failed)
         self._failures = {}
         chosen = tuple(map(self._choose, self._planned))
-        return chosen, tuple(self._probes.due.values()), self._failures
+        due = tuple(self._probes.due.values())
+        return chosen if due else self._omit_losers(chosen), due, self._failures
+
+    def _omit_losers(self, chosen: Sequence[Trial]) -> tuple[Trial, ...]:
+        """Return the trials that train, and record the omission of the others."""
+        is_compared = any(trial.cell.is_per_node for trial in chosen)
+        costs = {}
+        for index, trial in enumerate(chosen):
+            if is_compared and (cost := self._predict_time(trial)) is not None:
+                costs[index] = trial, cost
+        losers, kept = node_choice.find_losers(costs), []
+        for index, trial in enumerate(chosen):
+            folder = self._places.of(trial)
+            if index in losers and not self._find_stored_form(trial):
+                job = Job(self._places.study_folder.name, trial, self._machine)
+                node_choice.omit(job, folder, losers[index])
+                continue
+            if trial.choice:  # it may have lost to a form that this study lacks
+                folder.omitted.unlink(missing_ok=True)
+            kept.append(trial)
+        return tuple(kept)
+
+    def _predict_time(self, trial: Trial) -> float | None:
+        """Return a multiple of a chosen form's time to target; None without a probe."""
+        if trial.is_open or not (trial.choice and trial.choice.needs_probes):
+            return None
+        count, width = trial.compute.accumulation, trial.form[1]
+        probe = open_forms.build_probe(trial.with_open_form(), count, width)
+        if (timing := self._probes.read_timing(probe)) is None:
+            return None
+        option = open_forms.find_option(trial, count, width, timing.all_reduce)
+        return (
+            (option.samples or math.inf) / count * _predict_step(trial, timing, count)
+        )
 
     def _choose(self, trial: Trial) -> Trial:
         choice = trial.choice
@@ -149,7 +185,9 @@ class _Choices:
         for repeat in (trial, first, *self._repeats.get(trial_id(first), ())):
             folder = self._places.of(repeat)
             is_under_way = lock.is_leased(folder.path) or checkpoint.find(folder.path)
-            stored = (folder.is_settled or is_under_way) and trials.read_trial(folder)
+            stored = (folder.ready.exists() or is_under_way) and trials.read_trial(
+                folder
+            )
             if stored and not stored.is_open:
                 return stored
         return None

@@ -52,6 +52,7 @@ from dsgd_bench.report.warnings import (
     disturbance,
     failures,
     jobs,
+    node_forms,
     placement,
     probes,
     resources,
@@ -843,7 +844,7 @@ def check_few_repeats(context: WarningContext) -> Iterator[str]:
 
 def _adapt_check(
     check: Callable[[Any], Iterator[str]],
-    part: Literal["configs", "best_forms", "rows"],
+    part: Literal["configs", "best_forms", "rows", "collected"],
 ) -> Callable[[WarningContext], Iterator[str]]:
     """Return a check of one part of the context, keeping its docstring."""
     return wraps(check)(lambda context: check(getattr(context, part)))
@@ -877,6 +878,8 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "flatters": check_target_partly_missed,
     "not-sustained": check_target_not_sustained,
     "no-balanced-baseline": check_balanced_baseline,
+    "unequal-nodes": _adapt_check(node_forms.check_unequal_nodes, "rows"),
+    "omitted-forms": _adapt_check(node_forms.check_omitted_forms, "collected"),
     "untimed-all-reduce": _adapt_check(resources.check_untimed_all_reduce, "rows"),
     "no-node-sum": _adapt_check(resources.check_node_sums, "rows"),
     "idle-links": _adapt_check(resources.check_idle_links, "rows"),

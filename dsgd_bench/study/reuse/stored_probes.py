@@ -106,8 +106,8 @@ class StoredProbes:
         return len(attempts) == 2 and all(lacked_memory(x.reason) for x in attempts)
 
     def read_timing(self, probe: Trial) -> Timing | None:
-        """Return the timing of a probe that has ended; None if it has failed."""
-        if self.find_failure(probe):
+        """Return the timing of a probe; None if it has failed or has not run."""
+        if self.find_failure(probe) or not self.locate(probe).is_settled:
             return None
         return self._read(self._places.of(probe)).timing
 

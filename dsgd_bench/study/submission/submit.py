@@ -155,6 +155,8 @@ def plan_submission(
         for trial in unfit
         if failed or _requests_other_nodes(submission, places.of(trial))
     }
+    if not any(trial.cell.is_per_node for trial in planned):  # no form can beat these
+        reopened |= {identify_form(trial) for trial in planned if trial.choice}
     for trial in (*planned, *added):
         folder = places.of(trial)
         is_reopened = folder.omitted.exists() and identify_form(trial) in reopened

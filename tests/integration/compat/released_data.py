@@ -44,6 +44,7 @@ TRACE_FORMATS = {
     "4929da95": 14,
     "trace-15": 15,
     "58671c7d": 15,
+    "trace-16": 16,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -97,6 +98,7 @@ OTHER_FORMATS = {
         4: ("snapshot-4", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         5: ("checkpoint-6", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         6: ("summary-9", "queued/named/jobs/0001-3-ranks/trials.jsonl"),
+        7: ("snapshot-7", "queued/nodes/jobs/0001-4-ranks/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {

@@ -1,0 +1,173 @@
+"""One worker per node: where the form exists, and the settings of grouped workers."""
+
+import tomllib
+
+import pytest
+from msgspec import structs
+
+from dsgd_bench.config import networks, read_study, shipped
+from dsgd_bench.config.cells import node_forms, open_forms, protocols, resolve
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.nodes import NodeLayout
+
+SWEEP = tomllib.loads(shipped.study_file("sweep").read_text())
+
+SMALL = {"axes.algorithms": ["sgp"], "axes.slowdowns": ["none"]}
+
+DILUTED = {
+    "problem.kind": "diluted-digits",
+    "problem.critical_batch": 3200,
+    "problem.model_batch": 32,
+}
+
+
+def list_grouped(study):
+    return [trial for trial in study.trials if trial.cell.is_per_node]
+
+
+def list_ids(trials):
+    return sorted(map(trial_id, trials))
+
+
+def read_settings(trial):
+    optimizer = trial.optimizer
+    return optimizer.lr, optimizer.momentum, trial.budget, trial.origins
+
+
+@pytest.mark.parametrize("changes", [{}, {"forms.probe": True}, DILUTED])
+def test_gossip_gets_the_form_in_every_condition_beside_its_former_trials(changes):
+    changes = changes | {"study.ranks": 6}
+    former = read_study("sweep", changes)
+    study = read_study("sweep", changes, allocation=[2, 2, 2])
+    grouped = list_grouped(study)
+    assert list_ids(study.trials) == list_ids([*former.trials, *grouped])
+    assert {(trial.ranks, trial.ranks_per_worker) for trial in grouped} == {(3, 2)}
+    assert {(trial.cell.condition, trial.cell.row) for trial in grouped} == {
+        (trial.cell.condition, row)
+        for trial in former.trials
+        for row in ("adpsgd", "dasgd", "sgp")
+    }
+
+
+@pytest.mark.parametrize(
+    ("size", "layout", "expected"),
+    [
+        ({"study.ranks": 8}, {}, 0),
+        ({"study.ranks": 8}, {"allocation": [2]}, 0),
+        ({"study.ranks": 8}, {"allocation": [8], "node_sizes": [4]}, 0),
+        ({"study.ranks": 4}, {"allocation": [1, 1, 1, 1]}, 0),
+        ({"study.ranks": 4}, {"allocation": [4, 4]}, 0),
+        ({"study.ranks": 8}, {"allocation": [4, 4, 2]}, 4),
+        ({"study.ranks": 6}, {"node_sizes": [4]}, 3),  # a job spreads its ranks
+        ({"study.ranks": 6}, {"node_sizes": [2], "allocation": [2]}, 2),
+        ({"study.nodes": 3}, {"node_sizes": [3]}, 3),
+        ({"study.nodes": 2}, {"allocation": [2, 2, 1]}, 2),
+        ({"study.ranks": "all"}, {"allocation": [5, 5]}, 5),
+        ({"study.ranks": 6, "network.ranks_per_node": 3}, {"allocation": [2] * 3}, 3),
+    ],
+)
+def test_a_worker_has_the_ranks_of_one_node(size, layout, expected):
+    study = read_study("sweep", SMALL | size, **layout)
+    sizes = [trial.ranks_per_worker for trial in list_grouped(study)]
+    assert sizes == ([expected] if expected else [])
+    assert node_forms.explain_absence(study) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "allocation", "reason"),
+    [
+        ({}, [4, 2], "between 2 and 4 ranks"),
+        ({}, [4, 4], "between 2 and 4 ranks"),
+        ({"slowdown.links": {"ranks": [3], "seconds": 0.01}}, [3, 3], "single ranks"),
+    ],
+)
+def test_a_note_says_why_there_are_no_groups(changes, allocation, reason):
+    changes = {"axes.algorithms": ["sgp"], "study.ranks": 6} | changes
+    study = read_study("sweep", changes, allocation=allocation)
+    (note,) = node_forms.explain_absence(study)
+    assert reason in note
+    assert not list_grouped(study)
+
+
+@pytest.mark.parametrize("size", [1, 2, "node"])
+def test_a_written_group_size_stands(size):
+    changes = SMALL | {"study.ranks": 8, "study.ranks_per_worker": size}
+    study = read_study("sweep", changes, node_sizes=[4, 4], allocation=[4, 4])
+    assert not list_grouped(study)
+    assert {x.ranks_per_worker for x in study.trials} == {4 if size == "node" else size}
+
+
+def test_a_simulation_groups_the_ranks_of_its_own_nodes():
+    changes = SMALL | {"study.ranks": 8}
+    former = read_study("sweep", changes)
+    measured = read_study("sweep", changes, allocation=[2] * 4)
+    for gpus, expected in (None, []), (2, [2]), (4, [4]), (8, []):
+        node = networks.NodeChanges(gpus)
+        studies = [
+            networks.with_simulated_network(x, node=node) for x in (former, measured)
+        ]
+        assert list_ids(studies[0].trials) == list_ids(studies[1].trials)
+        assert [x.ranks_per_worker for x in list_grouped(studies[0])] == expected
+
+
+def test_a_study_is_read_again_only_for_nodes_with_other_groups():
+    study = read_study("sweep", SMALL | {"study.ranks": 4})
+    assert node_forms.fits(study, NodeLayout((), (2,)))
+    assert not node_forms.fits(study, NodeLayout((), (2, 2)))
+
+
+def test_a_search_leaves_out_the_grouped_forms():
+    study = read_study("sweep", SMALL | {"study.ranks": 4}, allocation=[2, 2])
+    assert list_grouped(study)
+    assert not list_grouped(open_forms.close(study))
+
+
+@pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "dasgd", "sgp", "osgp"])
+@pytest.mark.parametrize("size", [2, 3, 8])
+def test_the_formula_treats_a_group_like_one_rank_with_its_batch(kind, size):
+    cell = DILUTED | {"algorithm.kind": kind, "slowdown.kind": "none"}
+    group = {"study.ranks": 4 * size, "study.ranks_per_worker": size}
+    (grouped,) = read_study("sweep", cell | group).trials
+    single = {"study.ranks": 4, "problem.batch": 2 * size}
+    (flat,) = read_study("sweep", cell | single).trials
+    assert read_settings(grouped) == read_settings(flat)
+    assert grouped.origins["rate"] == "formula"
+
+
+@pytest.mark.parametrize("source", ["searched", "pilot"])
+@pytest.mark.parametrize(("workers", "size"), [(2, 4), (8, 2), (4, 8)])
+def test_a_group_gets_the_row_with_its_workers_and_its_batch(source, workers, size):
+    table = protocols.SHIPPED.read_searches()
+    tables = SWEEP
+    if source == "pilot":
+        table = [structs.replace(row, lr=row.lr / 2, protocol="") for row in table]
+        pilot = {"target_loss": 0.5, "lr": 0.1, "samples": 100}
+        pilot[resolve.ROWS] = list(map(structs.asdict, table))
+        tables = SWEEP | {"problem": {"kind": "softmax", "batch": 2}, "pilot": pilot}
+    changes = {"algorithm.kind": "osgp", "slowdown.kind": "none"}
+    changes |= {"study.ranks": workers * size, "study.ranks_per_worker": size}
+    (trial,) = read_study(tables, changes).trials
+    form = "osgp", workers, size
+    (row,) = (x for x in table if (x.kind, x.ranks, x.accumulation) == form)
+    assert trial.optimizer.lr == pytest.approx(row.lr, rel=0.01)
+    assert (trial.optimizer.momentum, trial.budget.epochs) == (row.momentum, row.budget)
+    assert trial.origins["rate"] == source
+
+
+def test_a_copy_of_a_protocol_needs_one_entry_and_its_table(monkeypatch):
+    copy = structs.replace(protocols.SHIPPED, version=4, name="sweep-4")
+    rows = [structs.replace(x, lr=x.lr / 2) for x in protocols.SHIPPED.read_searches()]
+    changes = {"study.ranks": 4, "forms.probe": True}
+    original = read_study("sweep", changes, allocation=[2, 2]).trials
+
+    def read_table(path, read=protocols._read_table):
+        return tuple(rows) if path == copy.path else read(path)
+
+    monkeypatch.setattr(protocols, "PROTOCOLS", [*protocols.PROTOCOLS, copy])
+    monkeypatch.setattr(protocols, "_read_table", read_table)
+    changes["tune.reuse"] = copy.name
+    copied = read_study("sweep", changes, allocation=[2, 2]).trials
+    for before, after in zip(original, copied, strict=True):
+        assert (after.protocol, after.cell) == (4, before.cell)
+        assert (after.algorithm, after.budget) == (before.algorithm, before.budget)
+        assert after.optimizer.lr == pytest.approx(before.optimizer.lr / 2, rel=0.01)
