@@ -13,8 +13,7 @@ if __name__ == "__main__":
     study.write_text(study.read_text() + "\n[forms]\naccumulation = [1]\n")
     command = study.name, "--set=study.ranks=4"
     record_data.run("simulate", *command, "--set=network.ranks_per_node=2", "-j", "1")
-    Path("pairs.toml").write_text("[slurm]\nranks_per_node = 2\n")
     record_data.record_job(
-        "submit", *command, "--machine=pairs.toml", "--results=queued"
+        "submit", *command, "--machine=slurm-cpu", "--results=queued"
     )
     record_data.pack(sys.argv[1])
