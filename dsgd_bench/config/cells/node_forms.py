@@ -21,7 +21,7 @@ NAME = "one worker per node"
 def are_allowed(tables: Table) -> bool:
     """Return whether a study has forms, and leaves the group size to them."""
     heads = sweep.alternatives(tables.get("study", {}))
-    is_written = any("ranks_per_worker" in head for head in heads)
+    is_written = any(isinstance(x, dict) and "ranks_per_worker" in x for x in heads)
     return "forms" in tables and protocols.takes_additions(tables) and not is_written
 
 

@@ -113,7 +113,9 @@ def test_only_one_host_is_throttled(machine, allocation, bandwidth):
     study = throttle.with_throttle(read_study(STUDY, allocation=allocation), machine)
     for each in study, read_study(study):
         rates = [trial.slowdown.links.bandwidth for trial in list_large(each)]
-        assert rates == [bandwidth] * (2 if bandwidth else 6)
+        flat = [x for x in list_large(each) if not x.cell.is_per_node]
+        assert len(flat) == (2 if bandwidth else 6)
+        assert set(rates) == {bandwidth}
 
 
 @pytest.mark.parametrize(
