@@ -112,6 +112,7 @@ def run(
     resolved = measure_on_gpus(resolved, with_gpus)
     if ranks is None:
         resolved = _fit_to_gpus(resolved, with_gpus)
+    resolved = allocation.fit_groups(resolved, with_gpus)
     resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
     resolved = use_job_gpus(resolved, with_gpus)
     resolved = throttle.with_throttle(resolved, machine_spec)

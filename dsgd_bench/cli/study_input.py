@@ -143,7 +143,7 @@ def _complete_study(study: "Study", arguments: argparse.Namespace) -> "Study":
     """Return a study with its device, its pilot's choices and its throttle."""
     from dsgd_bench.config.cells import problem_parts, throttle
     from dsgd_bench.config.standard import benchmark_targets
-    from dsgd_bench.study import message_fit, requested_gpus
+    from dsgd_bench.study import allocation, message_fit, requested_gpus
 
     machine = read_machine(arguments)
     if arguments.nodes_of == "job":
@@ -151,6 +151,13 @@ def _complete_study(study: "Study", arguments: argparse.Namespace) -> "Study":
     if arguments.nodes_of != "network":
         study = requested_gpus.measure_on_gpus(study, machine)
         study = job_fit.fit_to_gpus(arguments, study, machine)
+    is_launched_here = arguments.nodes_of == "job" or machine.local
+    if (
+        is_launched_here
+        and arguments.nodes_of != "network"
+        and not arguments.rank_nodes
+    ):
+        study = allocation.fit_groups(study, machine)
     fitted = message_fit.fit_to_model(study)
     if fitted is not study and not environment.launcher_rank():
         printing.print_stderr(f"dsgd-bench: {message_fit.describe_change(fitted)}")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from dsgd_bench.config import from_dict, groups, nodes
-from dsgd_bench.config.cells import form_choice, node_forms, problem_parts, resolve
+from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, resolve
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
 from dsgd_bench.config.validation.checks import check_trial
@@ -193,7 +193,11 @@ def with_simulated_network(
         def choose_network(trial: Trial) -> NetworkSpec:
             return node.apply(network_for(trial, profile, group_ranks))
 
-        study = with_networks(_regroup(study, choose_network), choose_network)
+        def place(trial: Trial) -> tuple[int, ...]:
+            simulated = structs.replace(trial, network=choose_network(trial))
+            return nodes.NodeLayout().distribute(simulated)
+
+        study = with_networks(regrouping.regroup(study, place), choose_network)
     elif profile is not None:
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: omit the profile, "
@@ -215,37 +219,6 @@ def with_simulated_network(
         kept += form_choice.keep_best(searched, part.tables)
     study = structs.replace(study, trials=tuple(kept))
     return benchmark_targets.reduced_for_simulation(study)
-
-
-def _regroup(study: Study, choose_network: Callable[[Trial], NetworkSpec]) -> Study:
-    """Return a study whose forms with one worker per node fit the simulated nodes."""
-    flat = [trial for trial in study.trials if not trial.cell.is_per_node]
-    if not (flat and node_forms.are_allowed(study.tables)):
-        return study
-    layout = nodes.NodeLayout(study.node_sizes, study.allocation)
-    new_sizes: dict[int, int] = {}
-    for ranks, trial in {trial.mpi_ranks: trial for trial in flat}.items():
-        simulated = structs.replace(trial, network=choose_network(trial))
-        sizes = layout.distribute(simulated)
-        if sizes != layout.distribute(trial):
-            is_even = len(sizes) > 1 and len(set(sizes)) == 1
-            new_sizes[ranks] = sizes[0] if is_even else 1
-    trials = [
-        trial
-        for trial in study.trials
-        if not (trial.cell.is_per_node and trial.mpi_ranks in new_sizes)
-    ]
-    # The caller may have selected trials.
-    selected = {(trial.mpi_ranks, trial.cell.row, trial.seed) for trial in flat}
-    unplaced = structs.replace(study, allocation=())
-    for size in sorted(set(new_sizes.values()) - {1}):
-        for position, trial in enumerate(
-            read_study(unplaced, node_sizes=[size]).trials
-        ):
-            fits = trial.cell.is_per_node and new_sizes.get(trial.mpi_ranks) == size
-            if fits and (trial.mpi_ranks, trial.cell.row, trial.seed) in selected:
-                trials.insert(position, trial)
-    return structs.replace(study, trials=tuple(trials))
 
 
 def with_cpu_cost(study: Study, profile: str | None) -> Study:

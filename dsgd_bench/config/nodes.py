@@ -1,8 +1,8 @@
 """Studies that are sized by nodes: ``study.nodes`` and ``study.ranks = "all"``."""
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from dsgd_bench.config.sweep import Table
@@ -31,11 +31,19 @@ class NodeLayout:
         Ranks on each node of the job that will run the study; empty if there is none.
     worker_ranks : int
         The fewest ranks that make whole workers, which a node of unknown size gets.
+    placements : mapping of int to tuple of int
+        As in `Study`.
     """
 
     node_sizes: tuple[int, ...] = ()
     allocation: tuple[int, ...] = ()
     worker_ranks: int = 1
+    placements: Mapping[int, tuple[int, ...]] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, study: Study) -> "NodeLayout":
+        """Return the nodes for which a study has been read."""
+        return cls(study.node_sizes, study.allocation, placements=study.placements)
 
     def place(self, study_table: Table, network: NetworkSpec | None) -> tuple[int, ...]:
         """Return the ranks on each node of a trial; empty if it only has a rank count.
@@ -70,10 +78,15 @@ class NodeLayout:
         ranks = trial.mpi_ranks
         if trial.network is not None:
             return _fill_nodes(ranks, [trial.ranks_per_node] * trial.planned_nodes)
+        if ranks in self.placements:
+            return self.placements[ranks]
         if trial.nodes > len(self.allocation):
             return _fill_nodes(ranks, [trial.ranks_per_node] * trial.nodes)
         if ranks <= sum(self.allocation) or len(self.allocation) > 1:
             return _fill_nodes(ranks, self.allocation)
+        return self._distribute_over_machine(ranks)
+
+    def _distribute_over_machine(self, ranks: int) -> tuple[int, ...]:
         if len(self.node_sizes) != 1:
             return _fill_nodes(ranks, self.node_sizes)
         count = math.ceil(ranks / self.node_sizes[0])

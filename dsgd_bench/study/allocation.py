@@ -12,6 +12,7 @@ from pathlib import Path
 from dsgd_bench.batch import job_env, launcher_hosts
 from dsgd_bench.batch.slurm import allocated_gpus
 from dsgd_bench.config import nodes
+from dsgd_bench.config.cells import regrouping
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.spec.machine import Machine
@@ -246,6 +247,30 @@ def count_launched_nodes(trial: Trial, machine: Machine) -> int | None:
         if capacity >= trial.mpi_ranks:
             return count
     return len(sizes) or 1
+
+
+def fit_groups(study: Study, machine: Machine) -> Study:
+    """Return a study whose workers per node fit a launch from outside an MPI job."""
+    return regrouping.regroup(study, lambda trial: _place_ranks(trial, machine))
+
+
+def _place_ranks(trial: Trial, machine: Machine) -> tuple[int, ...]:
+    """Return the ranks on each node of a launch; empty if the study's nodes tell."""
+    name, ranks = Path(machine.launcher[0]).name, trial.mpi_ranks
+    is_mpiexec = name.startswith(("mpiexec", "mpirun"))
+    if trial.nodes:
+        return ()
+    if is_mpiexec and launcher_hosts.has_host_list(machine):
+        return launcher_hosts.place_ranks(machine, ranks, machine.ranks_per_node)
+    slots, count = _list_slots(trial, machine), count_launched_nodes(trial, machine)
+    if machine.slurm and not slots:  # as in the job that `submit` would request
+        return nodes.NodeLayout(machine.node_sizes).distribute(trial)
+    if count == 1 and (is_mpiexec or slots):
+        return (ranks,)
+    spreads_evenly = name == "srun" or slots != requested_tasks()
+    if not (slots and count and spreads_evenly) or ranks % count:
+        return ()
+    return (ranks // count,) * count if ranks <= count * min(slots[:count]) else ()
 
 
 def count_planned_nodes(trial: Trial, machine: Machine) -> int:

@@ -35,9 +35,9 @@ def find_size(trial: Trial, layout: NodeLayout) -> int:
 
 def fits(study: Study, layout: NodeLayout) -> bool:
     """Return whether a study has the same grouped forms on other nodes, if known."""
-    if not (are_allowed(study.tables) and (layout.node_sizes or layout.allocation)):
+    if not are_allowed(study.tables) or layout == NodeLayout():
         return True
-    own = NodeLayout(study.node_sizes, study.allocation)
+    own = NodeLayout.of(study)
     flat = [trial for trial in study.trials if not trial.cell.is_per_node]
     return all(find_size(trial, own) == find_size(trial, layout) for trial in flat)
 
@@ -46,7 +46,7 @@ def explain_absence(study: Study) -> list[str]:
     """Return a note for each reason why nodes of several ranks lack grouped forms."""
     if not are_allowed(study.tables):
         return []
-    layout = NodeLayout(study.node_sizes, study.allocation)
+    layout = NodeLayout.of(study)
     notes = set()
     for trial in study.trials:
         if trial.repeat or trial.cell.is_per_node or not trial.cell.row:

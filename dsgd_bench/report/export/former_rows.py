@@ -27,7 +27,7 @@ REFERENCE_RANKS, MAX_ACCUMULATION = 8, 4
 def list_released_subsets(rows: Sequence[RunMetrics]) -> list[Sequence[RunMetrics]]:
     """Return the rows of each smaller study whose FOM names these rows must keep."""
     rows = [row for row in rows if not row.trial.cell.is_per_node]
-    studies = [rows]
+    studies: list[Sequence[RunMetrics]] = [rows]
     if any(row.trial.cell.addition == "plain" for row in rows):
         studies.append(_list_named_rows(rows))
     if any(row.trial.cell.problem for row in rows):

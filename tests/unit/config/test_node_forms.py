@@ -9,6 +9,8 @@ from dsgd_bench.config import networks, read_study, shipped
 from dsgd_bench.config.cells import node_forms, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.nodes import NodeLayout
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import allocation
 
 SWEEP = tomllib.loads(shipped.study_file("sweep").read_text())
 
@@ -74,16 +76,16 @@ def test_a_worker_has_the_ranks_of_one_node(size, layout, expected):
 
 
 @pytest.mark.parametrize(
-    ("changes", "allocation", "reason"),
+    ("changes", "sizes", "reason"),
     [
         ({}, [4, 2], "between 2 and 4 ranks"),
         ({}, [4, 4], "between 2 and 4 ranks"),
         ({"slowdown.links": {"ranks": [3], "seconds": 0.01}}, [3, 3], "single ranks"),
     ],
 )
-def test_a_note_says_why_there_are_no_groups(changes, allocation, reason):
+def test_a_note_says_why_there_are_no_groups(changes, sizes, reason):
     changes = {"axes.algorithms": ["sgp"], "study.ranks": 6} | changes
-    study = read_study("sweep", changes, allocation=allocation)
+    study = read_study("sweep", changes, allocation=sizes)
     (note,) = node_forms.explain_absence(study)
     assert reason in note
     assert not list_grouped(study)
@@ -108,6 +110,28 @@ def test_a_simulation_groups_the_ranks_of_its_own_nodes():
         ]
         assert list_ids(studies[0].trials) == list_ids(studies[1].trials)
         assert [x.ranks_per_worker for x in list_grouped(studies[0])] == expected
+
+
+@pytest.mark.parametrize(
+    ("hosts", "ranks_per_node", "expected"),
+    [
+        ("", 2, []),  # a plain mpiexec knows only this host
+        ("a:3,b:3", 0, [3]),
+        ("a,b,c", 0, [2]),
+        ("a,b,c", 3, [3]),
+        ("a:4,b:4", 0, []),
+    ],
+)
+def test_a_launch_groups_the_ranks_of_its_hosts(hosts, ranks_per_node, expected):
+    options = ("-hosts", hosts) if hosts else ()
+    launcher = "mpiexec", *options, "-n", "{ranks}"
+    machine = Machine(launcher=launcher, ranks_per_node=ranks_per_node)
+    layout = {"node_sizes": machine.node_sizes, "allocation": [ranks_per_node or 2]}
+    study = read_study("sweep", SMALL | {"study.ranks": 6}, **layout)
+    fitted = allocation.fit_groups(study, machine)
+    for each in fitted, read_study(fitted):
+        assert [trial.ranks_per_worker for trial in list_grouped(each)] == expected
+    assert bool(node_forms.explain_absence(fitted)) == (hosts == "a:4,b:4")
 
 
 def test_a_study_is_read_again_only_for_nodes_with_other_groups():
