@@ -45,17 +45,18 @@ class CudaGraphCache:
         Parameters
         ----------
         name : hashable
-            Identifies the work. The first call with each name is not captured, because
-            it compiles kernels and allocates buffers.
+            Identifies the work. The first call with each name runs it directly before
+            the capture, because it compiles kernels and allocates buffers.
         x, out : Array
             Input and output. All other buffers must be the same in every call.
         work : callable
             Launches kernels on this thread's stream. It must not allocate, copy to the
             host or synchronize.
         """
-        if not self._enabled or name not in self._warmed_up:
+        if is_direct := not self._enabled or name not in self._warmed_up:
             work()
             self._warmed_up.add(name)
+        if not self._enabled:
             return
         from dsgd_bench.arrays import cuda
         from dsgd_bench.arrays.kernels import address
@@ -70,9 +71,11 @@ class CudaGraphCache:
                     "CUDA graph capture failed, so kernels are launched one by one, "
                     f"which is slower: {error}"
                 )
-                work()
+                if not is_direct:
+                    work()
                 return
             if len(self._graphs) > MAX_CACHED_GRAPHS:
                 self._graphs.popitem(last=False)
         self._graphs.move_to_end(key)
-        cuda.launch_graph(self._graphs[key])
+        if not is_direct:
+            cuda.launch_graph(self._graphs[key])

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Protocol, runtime_checkable
@@ -253,6 +253,8 @@ class ProblemExtras:
     ----------
     fused : bool
         Whether one kernel finishes all parts of a gradient at once.
+    captures_graphs : bool
+        Whether a gradient's GPU kernels are captured in CUDA graphs.
     preprocessing : mapping of str to array
         As in `data.LabeledData`.
     caveats : sequence of str
@@ -266,7 +268,7 @@ class ProblemExtras:
         instance can train the models of several seeds.
     """
 
-    fused = False
+    fused = captures_graphs = False
     preprocessing: Mapping[str, NDArray[Any]] = MappingProxyType({})
     caveats: Sequence[str] = ()
     mixed_precision = ""
@@ -276,6 +278,10 @@ class ProblemExtras:
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""
         return 1
+
+    def preserve_state(self) -> AbstractContextManager[None]:
+        """Return a context whose gradients have no effect on later ones."""
+        return nullcontext()
 
 
 def extras_of(problem: Problem) -> ProblemExtras:

@@ -134,6 +134,7 @@ class Classifier(ProblemExtras):
         self._batches: dict[int, BatchNetwork] = {}
         self._statistics: list[tuple[Array, Array]] = []
         self._run_captured = CudaGraphCache(device, enabled=setup.recorded)
+        self.captures_graphs = setup.recorded and device.has_graphs
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
         """Build the network for one batch size."""

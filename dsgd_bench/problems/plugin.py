@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property, wraps
 from typing import Any
 
@@ -12,9 +12,15 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
-from dsgd_bench.problems.base import Evaluation, Problem, ReadyCallback, parse_dtype
+from dsgd_bench.problems.base import (
+    Evaluation,
+    Problem,
+    ProblemExtras,
+    ReadyCallback,
+    parse_dtype,
+)
 from dsgd_bench.problems.divergence import is_divergence
-from dsgd_bench.spec.seeding import seeded
+from dsgd_bench.spec.seeding import preserve_own_generators, seeded
 
 EVALUATION_SAMPLES = 1024
 """Samples evaluated at a time."""
@@ -74,7 +80,7 @@ def user_errors(subject: str) -> Iterator[None]:
         ) from error
 
 
-class PluginProblem:
+class PluginProblem(ProblemExtras):
     """Adapter from a user's object to a problem; see `Problem` for the methods.
 
     Parameters
@@ -127,6 +133,10 @@ class PluginProblem:
         slots = inspect.getmembers(type(self._instance), inspect.ismemberdescriptor)
         in_slots = {name: getattr(self._instance, name, None) for name, _ in slots}
         return in_slots | getattr(self._instance, "__dict__", {})
+
+    def preserve_state(self) -> AbstractContextManager[None]:
+        """Return a context that restores the random generators of the user's object."""
+        return preserve_own_generators(self.attributes().values())
 
     def _error(self, subject: str, value: object, remedy: str) -> ConfigError:
         return ConfigError(

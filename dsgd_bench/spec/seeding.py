@@ -5,8 +5,8 @@ These are the generators of `random`, `numpy.random` and, if it is loaded, PyTor
 
 import random
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import numpy as np
@@ -54,3 +54,21 @@ def seeded(*entropy: int) -> Iterator[None]:
         yield
     finally:
         restore_generators(states)
+
+
+@contextmanager
+def preserve_own_generators(values: Iterable[Any]) -> Iterator[None]:
+    """Restore the state of those of the `values` that are random number generators."""
+    torch = sys.modules.get("torch")
+    with ExitStack() as stack:
+        for value in values:
+            if isinstance(value, np.random.Generator):
+                bits = value.bit_generator
+                stack.callback(setattr, bits, "state", bits.state)
+            elif isinstance(value, np.random.RandomState):
+                stack.callback(value.set_state, value.get_state(legacy=False))
+            elif type(value) is random.Random:  # SystemRandom has no state
+                stack.callback(value.setstate, value.getstate())
+            elif torch and isinstance(value, torch.Generator):
+                stack.callback(value.set_state, value.get_state())
+        yield

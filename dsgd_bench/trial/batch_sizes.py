@@ -1,18 +1,18 @@
-"""The batch sizes of a rank, for which cuDNN is autotuned before the clock starts."""
+"""The batch sizes of a rank, which are warmed up before the clock starts."""
 
 from collections.abc import Collection
 from typing import Protocol, cast
 
-import numpy as np
-
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.exchanges.collective.batch_shares import MAX_FIXED_BATCHES, divide_batch
-from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of
 from dsgd_bench.slowdowns import Slowdown
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.trial import Trial
+
+FURTHER_SIZES_BYTES = 2**26
+"""Most memory in which a built-in network keeps the buffers of unexpected sizes."""
 
 
 class Autotuned(Protocol):
@@ -51,19 +51,31 @@ def expected_batch_sizes(trial: Trial, rank: int, problem: Problem) -> list[int]
     return sorted({batch, *sizes}, reverse=True)
 
 
+def list_further_batch_sizes(trial: Trial, rank: int, problem: Problem) -> list[int]:
+    """Return the other sizes that balancing may choose, the likeliest first.
+
+    Random delays or an uneven cluster can lead to any share. It exceeds twice the batch
+    only if most ranks are slow.
+    """
+    settings, batch = trial.algorithm.settings, trial.rank_batch
+    if not ALGORITHMS[trial.algorithm.kind].balances or settings.get("drop_stragglers"):
+        return []
+    if trial.problem.kind == "message":  # it does not compute
+        return []
+    expected = expected_batch_sizes(trial, rank, problem)
+    least = min(extras_of(problem).least_batch(), batch)
+    pooled = trial.compute.accumulation if trial.compute.balance_steps else 1
+    most = batch * trial.mpi_ranks - least * (trial.mpi_ranks - 1) // pooled
+    most = min(most, settings.get("max_batch") or most, max(2 * batch, *expected))
+    further = set(range(least, most + 1)) - set(expected)
+    sizes = sorted(further, key=lambda size: min(abs(size - x) for x in expected))
+    if work_bytes := getattr(
+        problem, "work_bytes", None
+    ):  # it keeps them for each size
+        return sizes[: FURTHER_SIZES_BYTES // max(1, work_bytes(most))]
+    return sizes
+
+
 def enable_autotuning(problem: Problem, trial: Trial, rank: int) -> None:
     """Let a problem in mixed precision autotune for the expected batch sizes."""
     cast(Autotuned, problem).autotune_for(expected_batch_sizes(trial, rank, problem))
-
-
-def warm_up_batch_sizes(fabric: Fabric, trial: Trial, problem: Problem) -> None:
-    """Compute a gradient of each expected size; collective.
-
-    Even without autotuning, cuDNN builds its plans in the first gradient of a size.
-    """
-    sizes, x = expected_batch_sizes(trial, fabric.rank, problem), problem.initial()
-    g = np.zeros_like(x)
-    for number in range(fabric.agree(len(sizes), max)):
-        if number < len(sizes):
-            problem.gradient(x, np.arange(sizes[number]) % problem.samples, g)
-        fabric.barrier()  # shows the watchdog that the ranks make progress

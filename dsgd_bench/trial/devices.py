@@ -57,7 +57,7 @@ def free_cached_memory(device: Device) -> None:
         return
     gc.collect()
     device.free_unused_memory()
-    _empty_torch_cache()
+    empty_torch_cache()
 
 
 def release_trial_memory(compute: ComputeSpec) -> None:
@@ -68,11 +68,12 @@ def release_trial_memory(compute: ComputeSpec) -> None:
         from dsgd_bench.arrays import cuda
 
         cuda.empty_pools()
-        _empty_torch_cache()
+        empty_torch_cache()
     garbage.trim_heap()
 
 
-def _empty_torch_cache() -> None:
+def empty_torch_cache() -> None:
+    """Return the unused blocks of PyTorch's cache to the GPU, if it is loaded."""
     if "torch" in sys.modules:
         from dsgd_bench.problems.pytorch.memory import empty_cache
 

@@ -23,6 +23,7 @@ import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, cast
 
@@ -56,6 +57,7 @@ from dsgd_bench.problems.pytorch.loader import (
 )
 from dsgd_bench.problems.pytorch.marked_parameters import tolerates_markers
 from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
+from dsgd_bench.problems.pytorch.module_state import ModuleState
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
 from dsgd_bench.problems.pytorch.precision import (
     Autotuning,
@@ -76,7 +78,7 @@ from dsgd_bench.problems.sharing import (
     Team,
 )
 from dsgd_bench.problems.usage import Usage
-from dsgd_bench.spec.seeding import generator_states
+from dsgd_bench.spec.seeding import generator_states, preserve_own_generators
 
 SEED_MASK = 2**64 - 1
 """Bit mask that limits a seed to the range that PyTorch accepts."""
@@ -273,6 +275,18 @@ class TorchProblem(ProblemExtras):
             return False
         finally:
             self._views.clear_cache()
+
+    @contextmanager
+    def preserve_state(self) -> Iterator[None]:
+        """Restore the module's state and the training set's own generators on exit."""
+        with self._context.on_stream():
+            state = ModuleState(self._module)
+        owners = [*self._module.modules(), getattr(self._task.train, "dataset", None)]
+        attributes = [getattr(owner, "__dict__", {}).values() for owner in owners]
+        with preserve_own_generators(chain.from_iterable(attributes)):
+            yield
+        with self._context.on_stream():
+            state.restore()
 
     def set_step(self, rank: int, step: int) -> None:
         """Select the random numbers of the following gradients."""

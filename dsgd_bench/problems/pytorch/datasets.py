@@ -52,8 +52,8 @@ class DatasetSamples:
     ) -> None:
         self._workload, self._part = workload, part
         self._code, self._placement = code, placement
-        self._dataset = getattr(workload, part)
-        self._length = len(self._dataset)
+        self.dataset = getattr(workload, part)
+        self._length = len(self.dataset)
         self._keywords = _accepted_keywords(workload.model)
         self._cache: dict[bytes, Any] = {}
         self._cached_bytes = 0.0
@@ -172,7 +172,7 @@ class DatasetSamples:
             return self._place((self._workload.collate or default_collate)(samples))
 
     def _read(self, numbers: list[int]) -> list[Any]:
-        read_many = getattr(self._dataset, "__getitems__", None)
+        read_many = getattr(self.dataset, "__getitems__", None)
         if read_many is None:
             return self._read_each(numbers)
         try:
@@ -192,7 +192,7 @@ class DatasetSamples:
             "fix or remove the sample",
         ):
             for number in numbers:
-                samples.append(self._dataset[number])
+                samples.append(self.dataset[number])
         return samples
 
     def _place(self, value: Any, *, copy: bool = False) -> Any:

@@ -14,7 +14,7 @@ In a server's group, only the leader serves, and the members are idle.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from enum import IntEnum
 from typing import TYPE_CHECKING
 
@@ -41,6 +41,7 @@ from dsgd_bench.trial.groups.group_buckets import (
 )
 from dsgd_bench.trial.loading import BatchLoader, worker_batches
 from dsgd_bench.trial.scoring.evaluation_team import RankTeam
+from dsgd_bench.trial.warm_up import warming_up
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.group import RankGroup
@@ -55,6 +56,7 @@ class Command(IntEnum):
     START_METER = 4
     STOP_METER = 5
     EVALUATE = 6
+    END_WARM_UP = 7
 
 
 UNTIMED_COMMANDS = (Command.START_METER, Command.STOP_METER, Command.EVALUATE)
@@ -63,7 +65,7 @@ IN_PLACE = 8
 """Flag of a gradient's command: the members read `GroupGradient.leader_model`."""
 
 ACCUMULATE = 16
-"""Flag of a gradient's command: it has several micro-batches, unlike a warm-up."""
+"""Flag of a gradient's command: it has several micro-batches."""
 
 
 class GroupCpuMeter:
@@ -156,6 +158,10 @@ class GroupGradient:
             trained_problem(problem), model, trial.measure.sample, team
         )
 
+    def end_warm_up(self) -> None:
+        """On the leader, have the members undo the effects of the gradients so far."""
+        self.group.exchange(Command.END_WARM_UP)
+
     def dismiss(self, *, finished: bool) -> None:
         """On the leader, end the members' `follow`."""
         self.group.exchange(Command.LEAVE, finished)
@@ -166,8 +172,14 @@ class GroupGradient:
         g = group.vectors.gradient
         length = bucket_length(trial.problem, g)
         member = _MemberGradient(self, trial, problem, rank)
+        warm_up = ExitStack()
+        warm_up.enter_context(warming_up(trained_problem(problem), group.device))
         while True:
             command, step = map(int, group.exchange(0)[0])
+            if command == Command.END_WARM_UP:
+                warm_up.close()
+                next_step = -1
+                continue
             if command == Command.LEAVE:
                 return bool(step)
             if command in UNTIMED_COMMANDS:

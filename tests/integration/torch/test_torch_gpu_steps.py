@@ -29,6 +29,7 @@ CHECKS = (
     "a_gpu_without_bfloat16_uses_float16",
     "the_recipe_keeps_its_model_vector_in_mixed_precision",
     "no_batch_size_is_autotuned_on_the_clock",
+    "the_warm_up_tries_every_batch_size_and_changes_nothing",
     "ballast_changes_no_loss",
 )
 

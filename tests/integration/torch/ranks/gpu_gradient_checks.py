@@ -13,12 +13,14 @@ from dsgd_bench import arrays, problems
 from dsgd_bench.arrays import cuda
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.host.cpu_contention import CpuMeter
 from dsgd_bench.problems.pytorch.synthetic import SyntheticProblem
 from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study import loader
 from dsgd_bench.trace.reader import open_trace
+from dsgd_bench.trial import preparation
 from dsgd_bench.trial.accumulation import Accumulator
 from dsgd_bench.trial.batch_sizes import expected_batch_sizes
 from dsgd_bench.trial.run import TrialRun
@@ -273,6 +275,55 @@ def no_batch_size_is_autotuned_on_the_clock():
     expected = set(expected_batch_sizes(trial, get_rank(), problems.make_for(trial)))
     assert len(expected) > 1
     assert set(tuned) == set(tuned_before) == expected
+
+
+def describe_state(problem):
+    module, dataset = problem.module, problem._task.train.dataset
+    buffers = [buffer.cpu().tolist() for buffer in module.buffers()]
+    generators = module.generator.get_state().tolist(), dataset.generator.bit_generator
+    return buffers, module.calls, generators[0], generators[1].state
+
+
+def run_stateful_workload(changes):
+    """Return this rank's state before and after the warm-up, and its batch sizes."""
+    workload = f"{ROOT}/tests/support/workloads/stateful_workload.py:make"
+    tables = {
+        "study": {"ranks": 2, "budget": {"steps": 8}},
+        "problem": {"kind": "torch", "workload": workload, "batch": 8},
+        "algorithm": {"kind": "allreduce-balanced"},
+    }
+    (trial,) = loader.read_study(tables, changes).trials
+    prepare, start_meter = preparation.prepare_workload, CpuMeter.start
+    states, counts, built = [], [], []
+
+    def record():
+        states.append(describe_state(built[0]))
+        counts.append(len(built[0].module.sizes))
+
+    def record_before(runtime, *arguments):
+        built.append(runtime.problem)
+        record()
+        return prepare(runtime, *arguments)
+
+    with (
+        patch.object(preparation, "prepare_workload", record_before),
+        patch.object(CpuMeter, "start", lambda meter: (record(), start_meter(meter))),
+    ):
+        run_trial(trial)
+    return states, built[0].module.sizes[slice(*counts)]
+
+
+def the_warm_up_tries_every_batch_size_and_changes_nothing():
+    straggler = {"slowdown.kind": "constant", "slowdown.ranks": [0]}
+    group = {"algorithm.kind": "allreduce", "study.ranks_per_worker": 2}
+    for changes, expected in (
+        ({}, range(2, 15)),
+        (straggler | {"slowdown.factor": 4, "compute.device": "cuda"}, range(2, 15)),
+        (group | {"compute.accumulation": 3}, [8]),
+    ):
+        (before, after), sizes = run_stateful_workload(changes)
+        assert before == after, changes
+        assert set(sizes) == set(expected), (changes, sizes)
 
 
 def ballast_changes_no_loss():
