@@ -534,6 +534,11 @@ class Facts:
         value = sent(setup) if callable(sent) else sent
         return value if isinstance(value, tuple) else (float(value), float(value))
 
+    @property
+    def uses_windows(self) -> bool:
+        """Whether the algorithm moves its vectors through RMA windows."""
+        return self.one_sided or self.traffic in ("put", "get")
+
     def rule_for(self, settings: Mapping[str, Any]) -> int:
         """Return the rule of a new trial with these settings."""
         return self.rule if self.rule_of is None else self.rule_of(settings)

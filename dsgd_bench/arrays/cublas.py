@@ -14,6 +14,7 @@ from typing import Any
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays.cuda_environment import MEMORY_MAPS, list_loaded_libraries
+from dsgd_bench.arrays.gpu_platforms import CUPY_VERSIONS
 from dsgd_bench.arrays.kernels import address
 from dsgd_bench.errors import ConfigError
 
@@ -89,7 +90,7 @@ def find_loaded_library(name: str, maps: Path = MEMORY_MAPS) -> str:
         return paths[0]
     raise ConfigError(
         f"{name} is not loaded by CuPy; install the CUDA libraries that it needs, for "
-        "example with pip install 'cupy-cuda12x[ctk]'"
+        f"example with pip install 'cupy-cuda12x[ctk]{CUPY_VERSIONS}'"
     )
 
 

@@ -68,6 +68,11 @@ except ImportError as error:
 PLATFORM = ROCM if cupy.cuda.runtime.is_hip else CUDA
 
 
+def cupy_version() -> str:
+    """Return the version of the loaded CuPy."""
+    return str(cupy.__version__)
+
+
 def has_status(error: BaseException, status: int) -> bool:
     """Return whether `error` is one of the GPU's runtime or driver, with `status`."""
     kinds = cupy.cuda.runtime.CUDARuntimeError, cupy.cuda.driver.CUDADriverError

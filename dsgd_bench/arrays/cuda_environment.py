@@ -20,7 +20,8 @@ def format_install_command() -> str:
     """Return the command that installs CuPy for the loaded PyTorch, or this host."""
     version = getattr(sys.modules.get("torch.version"), "cuda", None) or ""
     if (major := version.partition(".")[0]) in ("12", "13"):
-        return f"pip install 'cupy-cuda{major}x[ctk]' nvidia-nccl-cu{major}"
+        cupy = f"cupy-cuda{major}x[ctk]{gpu_platforms.CUPY_VERSIONS}"
+        return f"pip install '{cupy}' nvidia-nccl-cu{major}"
     return gpu_platforms.likely_platform().cupy_hint
 
 

@@ -58,9 +58,12 @@ class GpuPlatform:
         return f"{major}.{rest // self.minor_version_unit}"
 
 
+CUPY_VERSIONS = ">=14.1,!=14.3.0"
+"""The versions of CuPy that the extras in ``setup.cfg`` allow."""
+
 CUDA_CUPY_HINT = (
-    "pip install 'cupy-cuda12x[ctk]', or 'cupy-cuda13x[ctk]', to match PyTorch or "
-    "else the driver"
+    f"pip install 'cupy-cuda12x[ctk]{CUPY_VERSIONS}', or cupy-cuda13x likewise, to "
+    "match PyTorch or else the driver"
 )
 NCCL_HINT = "pip install nvidia-nccl-cu12, or nvidia-nccl-cu13, to match CuPy"
 

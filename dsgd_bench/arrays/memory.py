@@ -133,7 +133,8 @@ class MappedHostMemory:
             raise GpuError(
                 f"another library has page-locked only a part of {memory.nbytes:,} "
                 "bytes of host memory that the GPU must access: turn off the MPI "
-                "library's GPU support, for example with UCX_TLS=^cuda"
+                "library's GPU support, for example with UCX_TLS=^cuda, and do not "
+                "set gpu.transport = 'gpu-aware'"
             )
         self.view = view_at(start, memory.size, memory.dtype, memory)
 

@@ -17,6 +17,9 @@ MINIMUM_VERSIONS = {"mpi4py": "4.1", "numpy": "2.0", "h5py": "3.11", "msgspec": 
 OPTIONAL_PACKAGES = ("cupy", "torch")
 """Packages that only some trials import, which takes seconds."""
 
+MINIMUM_CUPY = "14.1"
+"""Earlier versions compile this package's kernels anew in every launch."""
+
 
 class Package(msgspec.Struct, frozen=True):
     """A package's version and folder, each of which is empty if it is unknown."""
@@ -27,14 +30,19 @@ class Package(msgspec.Struct, frozen=True):
 
     @property
     def is_outdated(self) -> bool:
-        """Whether it is older than its entry in `MINIMUM_VERSIONS`."""
-        minimum = _parse_version(MINIMUM_VERSIONS.get(self.name, ""))
-        return () < _parse_version(self.version) < minimum
+        """Whether it is older than the requirement in ``setup.cfg``."""
+        return () < _parse_version(self.version) < _parse_version(self._minimum)
+
+    @property
+    def _minimum(self) -> str:
+        return (MINIMUM_VERSIONS | {"cupy": MINIMUM_CUPY}).get(self.name, "")
 
     def explain_outdated(self) -> str:
         """Return the message for a package that `is_outdated`."""
-        minimum = MINIMUM_VERSIONS[self.name]
+        minimum = self._minimum
         remedy = f"pip install '{self.name}>={minimum}'"
+        if self.name == "cupy":  # the package of that name would be built from source
+            remedy = "install the extra cuda12 or cuda13"
         entries = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
         if Path(self.path).parent.resolve() in {Path(x).resolve() for x in entries}:
             remedy = (

@@ -41,6 +41,11 @@ FAULTS = (
         is_selective=False,
     ),
     MachineFault(
+        "in the test of GPU-aware MPI",
+        "repair the MPI library's GPU support, or leave gpu.transport at 'auto'",
+        is_selective=False,
+    ),
+    MachineFault(
         WRONG_DATA,
         "export UCX_MEM_EVENTS=n, or use another MPI library",
         is_selective=False,

@@ -129,7 +129,8 @@ class DistributedOptimizer(Optimizer):
         instead of on the GPU.
     transport : str
         How vectors travel: ``shared`` or ``mpi`` on the CPU, and ``staged``,
-        ``gpu-aware`` or ``ipc`` on a GPU. ``auto`` picks the best that passes a test.
+        ``gpu-aware`` or ``ipc`` on a GPU. ``auto`` picks the best that passes a test,
+        but never ``gpu-aware``.
     collectives : "auto", "nccl" or "mpi"
         The library for collectives on a GPU.
     timeout : float

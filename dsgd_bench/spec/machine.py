@@ -57,9 +57,9 @@ class GpuSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ----------
     transport : str
         How vectors in GPU memory reach other ranks: ``staged`` copies them through
-        pinned host memory, ``ipc`` uses CUDA IPC within one host, ``gpu-aware`` passes
-        them directly to a GPU-aware MPI library, and ``auto`` picks the best transport
-        that passes a test.
+        pinned host memory, and ``ipc`` keeps windows in GPU memory on one host.
+        ``auto`` uses ``ipc`` if it passes a test. ``gpu-aware`` does so too, and passes
+        messages directly to a GPU-aware MPI library.
     memory : float
         Fraction of a GPU's memory that its ranks may use in total.
     collectives : str

@@ -8,8 +8,10 @@ import os
 import platform
 import resource
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -21,6 +23,7 @@ from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, FabricError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
+from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.host import (
     cgroups,
     cma,
@@ -97,6 +100,9 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
         The hard limit on locked memory in bytes, for each host on which it is low.
     host_packages : dict of str to list of Package
         The Python packages that the ranks import, by host.
+    ipc_failure : str or None
+        Why the GPU ranks of a host cannot share windows; empty if they can, and None if
+        that was not tested.
     """
 
     mpi_library: str
@@ -113,6 +119,7 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
     network: network_paths.NetworkUse | None = None
     low_lock_limits: dict[str, int] = {}
     host_packages: dict[str, list[packages.Package]] = {}
+    ipc_failure: str | None = None
 
 
 def diagnose(machine: Machine, ranks: int) -> list[Diagnostic]:
@@ -272,6 +279,8 @@ def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
             output.append(line)
 
     arguments = ["doctor-rank", str(ranks), machine.progress]
+    if machine.gpu.transport == "staged":
+        arguments.append("--no-ipc")
     try:
         launcher = launch.find_launcher(machine.launcher[0], sys.executable)
         status = rank_process.launch_subcommand(machine, ranks, arguments, listen)
@@ -313,6 +322,7 @@ def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
         *_check_placement(result.placement, result.cores),
         *_check_lock_limit(min(limits.values(), default=None), locate_hosts(limits)),
         *_check_network(result.network),
+        *_check_ipc(result),
         *_check_data(result),
         *_check_progress(result),
     ]
@@ -367,6 +377,20 @@ def _check_network(network: network_paths.NetworkUse | None) -> list[Diagnostic]
         detail += "; a host has an active RDMA port that MPI did not use: "
         detail += network_paths.UNUSED_RDMA_REMEDY
     return [Diagnostic("network", detail, NOTE if network.has_unused_rdma else OK)]
+
+
+def _check_ipc(result: MpiDiagnostics) -> list[Diagnostic]:
+    """Report the test of IPC or, if the ranks could not run it, a faulty CuPy."""
+    failure = result.ipc_failure
+    if failure is None:
+        imported = chain.from_iterable(result.host_packages.values())
+        faulty = "cupy", ipc_fallback.FAULTY_CUPY_VERSION
+        if not any((package.name, package.version) == faulty for package in imported):
+            return []
+        failure = ipc_fallback.FAULTY_CUPY
+    if failure:
+        return [Diagnostic("GPU windows", ipc_fallback.explain_fallback(failure), NOTE)]
+    return [Diagnostic("GPU windows", "the ranks of a host share them by IPC", OK)]
 
 
 def _check_data(result: MpiDiagnostics) -> list[Diagnostic]:
@@ -480,7 +504,25 @@ def _test_all_reduce(fabric: "MpiFabric") -> network_paths.NetworkUse | None:
     return network_paths.identify_network(list(hosts.values()), least_bytes)
 
 
-def run_rank(ranks: int, mode: str) -> int:
+def _test_ipc(fabric: "MpiFabric") -> str | None:
+    """Return `MpiDiagnostics.ipc_failure`; collective."""
+    node = fabric.partition(fabric.nodes().index(fabric.nodes()[fabric.rank]))
+    has_gpu, failure = False, None
+    if node.size > 1:
+        with suppress(ConfigError, GpuError):  # the line on the GPU explains these
+            arrays.get_device("cuda", node.rank)
+            _compile_gpu_kernels()
+            has_gpu = True
+    if all(node.gather(has_gpu)):
+        from dsgd_bench.fabric.gpu.ipc_self_test import IpcSelfTest
+
+        failure = IpcSelfTest(node).run()
+    node.close()
+    tested = [each for each in fabric.gather(failure) if each is not None]
+    return max(tested, key=bool, default=None)
+
+
+def run_rank(ranks: int, mode: str, *, tests_ipc: bool = True) -> int:
     """Run one rank of the MPI test job; rank 0 prints the results as JSON."""
     try:
         fabric = rank_process.connect_with_watchdog(ranks)
@@ -512,6 +554,7 @@ def run_rank(ranks: int, mode: str) -> int:
             network=network,
             low_lock_limits={host: n for host, n in limits if n is not None},
             host_packages=dict(zip(fabric.nodes(), imported, strict=True)),
+            ipc_failure=_test_ipc(fabric) if tests_ipc else None,
         )
         if fabric.rank == 0:
             printing.print_lines(

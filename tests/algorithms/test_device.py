@@ -153,7 +153,9 @@ def test_requested_transport_is_used_and_reported(world: Ranks) -> None:
         assert result["vectors"] == ("mpi" if device or size == 1 else "shared")
         assert result["why"]
     else:
-        assert result["windows"] == ("ipc" if requested == "ipc" else "staged")
+        assert result["windows"] == (
+            "ipc" if requested in ("ipc", "gpu-aware") else "staged"
+        )
         assert result["messages"] == (
             "gpu-aware" if requested == "gpu-aware" else "staged"
         )

@@ -6,9 +6,6 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
 NCCL, GPU_AWARE, IPC, STAGED = PATHS = "nccl", "gpu-aware", "ipc", "staged"
 
-WINDOW_PATTERNS = ("put", "get")
-"""Traffic patterns that always use RMA windows."""
-
 
 def find_gpu_path(run: RunMetrics) -> str | None:
     """Return one of `PATHS`; None without GPUs or traffic, or if it is unknown.
@@ -22,7 +19,7 @@ def find_gpu_path(run: RunMetrics) -> str | None:
         return STAGED
     if not (facts and facts.traffic):
         return None
-    if facts.one_sided or facts.traffic in WINDOW_PATTERNS:
+    if facts.uses_windows:
         path = transport.get("windows")
     elif facts.traffic == "all-reduce" and has_nccl(run):
         path = NCCL

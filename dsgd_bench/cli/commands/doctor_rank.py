@@ -21,6 +21,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "ranks", type=argument_types.parse_rank_count, help="expected number of ranks"
     )
     command.add_argument("mode", help="progress setting of the machine file")
+    command.add_argument("--no-ipc", action="store_true", help="do not test GPU IPC")
     command.set_defaults(handler=execute)
 
 
@@ -28,4 +29,6 @@ def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of the diagnostic job."""
     from dsgd_bench.study import doctor
 
-    return doctor.run_rank(arguments.ranks, arguments.mode)
+    return doctor.run_rank(
+        arguments.ranks, arguments.mode, tests_ipc=not arguments.no_ipc
+    )

@@ -11,33 +11,35 @@ messages use ``staged`` or ``gpu-aware``, and so do collectives unless NCCL runs
     Windows are in GPU memory, and kernels access the neighbors' windows through CUDA
     IPC. This requires a single host.
 ``gpu-aware``
-    Messages and collectives pass device buffers directly to MPI. Windows do not,
-    because no library supports all RMA operations on GPU memory. ``MPI_Iallreduce`` is
-    always staged: CUDA-aware Open MPI reduces its buffers on the CPU and crashes, so
-    support cannot be tested at run time.
+    Messages and collectives pass device buffers directly to MPI. This is used only on
+    request, because a library may report GPU support and crash on the first buffer.
+    Windows use ``ipc`` or ``staged`` beside it, because no library supports all RMA
+    operations on GPU memory. ``MPI_Iallreduce`` is always staged: CUDA-aware Open MPI
+    reduces its buffers on the CPU and crashes.
 
 With every transport, a thread synchronizes with the GPU before its results become
 visible to others: before an MPI call, and before and after a helper's task.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Scratch, cuda, memory, on_gpu
+from dsgd_bench.arrays import Array, cuda, memory, on_gpu
 from dsgd_bench.arrays.cuda import Gpu
 from dsgd_bench.arrays.gpu_platforms import ROCM, cupy_platform
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
-from dsgd_bench.arrays.updates import accumulate
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.all_reduce_methods import PROVENANCE_KEY
 from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
+from dsgd_bench.fabric.gpu import crash_notice, ipc_fallback
+from dsgd_bench.fabric.gpu.ipc_self_test import TEST_ELEMENTS, IpcSelfTest
 from dsgd_bench.fabric.gpu.ipc_window import IpcWindow
 from dsgd_bench.fabric.gpu.nccl_collectives import NcclCollectives
 from dsgd_bench.fabric.gpu.nccl_setup import (
@@ -60,14 +62,6 @@ if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 GpuTransportSetting = Literal["auto", "staged", "gpu-aware", "ipc"]
-
-TEST_ELEMENTS = 1024
-"""Number of elements sent to test a transport."""
-
-IPC_TEST_ROUNDS, ADDITIONS_PER_ROUND = 4, 25
-"""Rounds of the IPC atomicity test, and additions per round, rank and vector.
-
-A barrier precedes every round, so that the kernels of different ranks overlap."""
 
 
 @dataclass(frozen=True)
@@ -129,105 +123,42 @@ def choose_transport(
     """
     if requested == "staged":
         return GpuTransport("staged", "staged", "requested")
-    ipc_failure = _test_ipc(fabric) if requested != "gpu-aware" else "not requested"
-    aware_failure = (
-        _test_gpu_aware_mpi(fabric, gpu) if requested != "ipc" else "not requested"
-    )
-    failure = {"ipc": ipc_failure, "gpu-aware": aware_failure}.get(requested, "")
-    if failure:
-        raise ConfigError(
-            f"gpu.transport is {requested!r}, but {failure}: use 'staged', or 'auto' "
-            "to select a transport that works (in the machine file, or as the argument "
-            "transport of DistributedOptimizer)"
-        )
+    ipc_failure = _test_ipc(fabric)
+    if requested == "ipc" and ipc_failure:
+        _reject_transport(requested, ipc_failure)
+    is_aware = requested == "gpu-aware"
+    if is_aware and (failure := _test_gpu_aware_mpi(fabric, gpu)):
+        _reject_transport(requested, failure)
     return GpuTransport(
         windows="staged" if ipc_failure else "ipc",
-        messages="staged" if aware_failure else "gpu-aware",
-        why=f"windows: {ipc_failure or 'IPC works'}; "
-        f"messages: {aware_failure or 'GPU-aware MPI works'}",
+        messages="gpu-aware" if is_aware else "staged",
+        why=ipc_fallback.format_reason(
+            ipc_failure or "IPC works",
+            "GPU-aware MPI works" if is_aware else ipc_fallback.NOT_REQUESTED,
+        ),
+    )
+
+
+def _reject_transport(requested: GpuTransportSetting, failure: str) -> NoReturn:
+    remedy = "use"
+    if requested == "ipc" and failure != ipc_fallback.SEVERAL_HOSTS:
+        remedy = f"{ipc_fallback.choose_remedy(failure)}, or use"
+    raise ConfigError(
+        f"gpu.transport is {requested!r}, but {failure}: {remedy} 'staged', or 'auto' "
+        "to select a transport that works (in the machine file, or as the argument "
+        "transport of DistributedOptimizer)"
     )
 
 
 def _test_ipc(fabric: Fabric) -> str:
-    """Return why windows cannot be shared by IPC; empty if they can.
-
-    A rank that fails reports the error but still takes part in every collective.
-    """
+    """Return why windows cannot be shared by IPC; empty if they can. Collective."""
     if len(set(fabric.nodes())) > 1:
-        return "the ranks are on several hosts"
-    local, failure = None, ""
-    try:
-        local = memory.IpcVector(TEST_ELEMENTS, np.float32)
-    except RuntimeError as error:
-        failure = f"the GPU driver cannot export memory for IPC ({error})"
-    handles = fabric.gather(local and local.handle)
-    if local and all(handles):
-        failure = _add_concurrently(fabric, local, handles)
-    failures = fabric.gather(failure)  # every rank has added to every rank
-    if local and not any(failures):
-        total = IPC_TEST_ROUNDS * ADDITIONS_PER_ROUND * fabric.size
-        correct = bool((arrays.to_host(local.vector) == total).all())
-        failure = "" if correct else "additions to a peer's GPU memory are not atomic"
-    failures += fabric.gather(failure)
-    if local:
-        local.close()
-    return next(filter(None, failures), "")
-
-
-def _add_concurrently(
-    fabric: Fabric, local: memory.IpcVector, handles: list[bytes]
-) -> str:
-    """Add 1 repeatedly to every rank's vector; return the error, if any. Collective.
-
-    Without native peer atomics, an addition to a peer's memory is a read and a write,
-    and loses updates only if another rank adds at the same time. So the owner adds
-    too: with two ranks it is the only other writer.
-    """
-    with ExitStack() as mappings:
-        try:
-            ones = mappings.enter_context(
-                closing(memory.IpcVector(TEST_ELEMENTS, np.float32))
-            )
-            peers = [
-                local
-                if rank == fabric.rank
-                else mappings.enter_context(
-                    closing(memory.PeerIpcVector(handle, TEST_ELEMENTS, np.float32))
-                )
-                for rank, handle in enumerate(handles)
-            ]
-            ones.vector[...] = 1.0
-        except RuntimeError as error:
-            failure = f"the GPU driver cannot map a peer's memory ({error})"
-        else:
-            # the first launch compiles the kernel
-            failure = _add_repeatedly(0.0, ones, peers, 1)
-        for _ in range(IPC_TEST_ROUNDS):
-            fabric.barrier()
-            failure = failure or _add_repeatedly(1.0, ones, peers, ADDITIONS_PER_ROUND)
-    return failure
-
-
-def _add_repeatedly(
-    factor: float,
-    source: memory.IpcVector,
-    targets: "Sequence[memory.IpcVector | memory.PeerIpcVector]",
-    times: int,
-) -> str:
-    """Add `factor` times `source` to each target repeatedly; return the error."""
-    scratch = Scratch(source.vector)
-    try:
-        for target in targets:  # in the same order on all ranks, so that they contend
-            for _ in range(times):
-                accumulate(factor, source.vector, target.vector, scratch)
-        cuda.finish()
-    except RuntimeError as error:
-        return f"the GPU driver cannot add to a peer's memory ({error})"
-    return ""
+        return ipc_fallback.SEVERAL_HOSTS
+    return IpcSelfTest(fabric).run()
 
 
 def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
-    """Return why GPU buffers cannot be passed to MPI; empty if they can.
+    """Return why GPU buffers cannot be passed to MPI; empty if they can. Collective.
 
     A library that is not GPU-aware would crash on the first device buffer, so support
     is queried before it is tested.
@@ -239,13 +170,19 @@ def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
     if not all(fabric.gather(is_aware)):
         return "the MPI library is not GPU-aware"
     x = gpu.put(np.full(TEST_ELEMENTS, fabric.rank + 1.0, np.float32))
-    gpu.finish()
-    fabric.average(x)
-    mean = (fabric.size + 1) / 2
-    correct = bool(np.allclose(arrays.to_host(x), mean, rtol=1e-6))
     ranks = gpu.put(np.full(fabric.size, fabric.rank, np.float32))
     gpu.finish()
-    fabric.all_gather(ranks)
+    with crash_notice.announced_test(fabric.rank):
+        fabric.barrier()  # no rank crashes before the announcement
+        try:
+            fabric.average(x)
+            fabric.all_gather(ranks)
+        except RuntimeError as error:  # MPI's errors; the other ranks may still wait
+            fabric.broken = True
+            cause = f"rank {fabric.job_rank} failed ({' '.join(str(error).split())})"
+            raise FabricError(crash_notice.explain_failure(cause)) from None
+        fabric.barrier()
+    correct = bool(np.allclose(arrays.to_host(x), (fabric.size + 1) / 2, rtol=1e-6))
     correct = correct and arrays.to_host(ranks).tolist() == [*range(fabric.size)]
     failure = "an all-reduce or all-gather of GPU buffers returned a wrong result"
     return "" if all(fabric.gather(correct)) else failure
@@ -466,6 +403,8 @@ class _GpuHelperThread:
 
     def __init__(self, helper: BackgroundThread, gpu: Gpu) -> None:
         self._helper, self._gpu = helper, gpu
+        helper.start(gpu.use_nonblocking_stream)  # or a timed step would create it
+        helper.join()
 
     def start(self, work: Callable[[], None]) -> None:
         self._gpu.finish()

@@ -183,7 +183,7 @@ def _connect(
         try:
             if not (fabric.rank or kept):
                 unique_id = nccl_library.create_unique_id()
-        except RuntimeError as error:
+        except Exception as error:  # noqa: BLE001 (the other ranks would wait)
             failure = f"{library_name()} cannot start ({nccl_library.explain(error)})"
         if failure := _first_failure(fabric, failure):
             return failure
@@ -297,10 +297,10 @@ class _SelfTest:
             for done in self._completions:
                 if not self._wait(done, timeout, peer_failed):
                     return ""
-        except (RuntimeError, TimeoutError) as error:
+            if not self._is_correct():
+                return f"{library_name()}'s self-test returned a wrong result"
+        except Exception as error:  # noqa: BLE001 (the other ranks would wait)
             return f"{library_name()}'s set-up failed ({nccl_library.explain(error)})"
-        if not self._is_correct():
-            return f"{library_name()}'s self-test returned a wrong result"
         return ""
 
     def _wait(self, done: Completion, timeout: float, peer_failed: Completion) -> bool:

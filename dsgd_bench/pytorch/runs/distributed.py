@@ -46,7 +46,7 @@ from dsgd_bench.pytorch.parameters.mirror import (
 )
 from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
-from dsgd_bench.pytorch.runs.fallback import warn_of_fallback
+from dsgd_bench.pytorch.runs.fallback import warn_of_fallback, warn_of_staged_windows
 from dsgd_bench.pytorch.runs.meeting import Meeting, Vote
 from dsgd_bench.pytorch.runs.tracing import create_trace
 from dsgd_bench.pytorch.settings import LoopSettings
@@ -259,6 +259,8 @@ class DistributedRun:
         self._fabric, self._ledger = fabric, fabric.ledger
         if device.kind != "cpu" and ranks.rank == 0:
             warn_of_fallback(asdict(cast(Any, fabric).collectives))
+            if settings.algorithm.uses_windows:
+                warn_of_staged_windows(asdict(cast(Any, fabric).transport))
         self._meeting = Meeting(self._mpi, fabric, self._workers, settings)
         self.watch.is_awaited = self._meeting.is_awaited
         model = self._model

@@ -1,7 +1,8 @@
-"""The warning that a loop on GPUs communicates through MPI in place of NCCL."""
+"""The warnings that a loop on GPUs communicates without NCCL, or without IPC."""
 
 from collections.abc import Mapping
 
+from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.fabric.gpu.nccl_library import library_name
 from dsgd_bench.pytorch.job import world
 
@@ -19,3 +20,10 @@ def warn_of_fallback(choice: Mapping[str, str] | None) -> None:
         f"collectives use MPI, which is usually much slower than {library_name()}, "
         f'because {choice["why"]}: {remedy}, or pass collectives="mpi"'
     )
+
+
+def warn_of_staged_windows(transport: Mapping[str, str]) -> None:
+    """Warn once if the test of IPC has failed for a `GpuTransport`, as a mapping."""
+    if failure := ipc_fallback.find_failure(transport["windows"], transport["why"]):
+        explanation = ipc_fallback.explain_fallback(failure, "AD-PSGD and DASGD")
+        world.warn_once(f'{explanation}, or pass transport="staged"')

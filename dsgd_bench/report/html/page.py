@@ -23,6 +23,7 @@ ALERT_KINDS = (
     "unfinished",
     "disturbed",
     "no-nccl",
+    "no-ipc",
     "nccl-sockets",
     "excess-traffic",
     "unused-rdma",

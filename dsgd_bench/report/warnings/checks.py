@@ -904,6 +904,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "shared-gpus": check_shared_gpus,
     "rocm": check_rocm_fallbacks,
     "no-nccl": check_nccl_baseline,
+    "no-ipc": _adapt_check(gpu_warnings.check_ipc_fallback, "rows"),
     "nccl-sockets": _adapt_check(gpu_warnings.check_nccl_network, "rows"),
     "slow-mpi": _adapt_check(gpu_warnings.check_mpi_network, "rows"),
     "shared-nics": _adapt_check(gpu_warnings.check_shared_nics, "rows"),

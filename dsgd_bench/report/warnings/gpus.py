@@ -4,14 +4,16 @@ The first sentence of each is complete, because a short report prints only that 
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import structs
 
 from dsgd_bench.analysis.diagnosis.bus_bandwidth import find_slow_mpi
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.gpu_path import NCCL, STAGED, find_gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.host import placement
 from dsgd_bench.host.affinity import CXI_VARIABLE, UCX_VARIABLE, Affinity, permits_ucx
 from dsgd_bench.io.escape import printable
@@ -64,6 +66,25 @@ def check_mpi_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
 def _crosses_nodes_by_mpi(run: RunMetrics) -> bool:
     is_control = run.trial.facts is not None and run.trial.facts.control
     return run.trial.nodes > 1 and not is_control and find_gpu_path(run) != NCCL
+
+
+def check_ipc_fallback(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if algorithms used staged windows because the test of IPC had failed."""
+    names_by_failure = defaultdict(list)
+    for run in runs:
+        transport, facts = run.provenance.get("gpu_transport"), run.trial.facts
+        if not (isinstance(transport, Mapping) and facts and facts.uses_windows):
+            continue
+        windows, why = str(transport.get("windows")), str(transport.get("why"))
+        if failure := ipc_fallback.find_failure(windows, why):
+            names_by_failure[failure].append(name_kind(run.trial.algorithm))
+    for failure, names in names_by_failure.items():
+        cause = printable(failure).replace(". ", "; ")  # it must stay one sentence
+        algorithms = join_names(sorted(set(names)))
+        yield (
+            f"RMA {ipc_fallback.explain_fallback(cause, algorithms)}. Then run the"
+            " study again in another results folder."
+        )
 
 
 def check_staging_cores(runs: Sequence[RunMetrics]) -> Iterator[str]:

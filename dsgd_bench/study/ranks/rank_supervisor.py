@@ -22,6 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
+from dsgd_bench.fabric.gpu import crash_notice
 from dsgd_bench.host import environment, processes
 from dsgd_bench.io import machine_faults, printing
 from dsgd_bench.io.trial_folder import INTERRUPTED, UNWRITTEN_REASON, TrialFolder
@@ -197,7 +198,7 @@ class _Supervisor:
         trial = _read_current_trial() if line else None
         cause = f"the MPI library aborted on {self._name}"
         cause += f": {line}" * (not line.startswith(crash_output.DELAY_NOTICE))
-        cause = machine_faults.with_host(cause)
+        cause = machine_faults.with_host(crash_notice.explain_crash(cause))
         is_first = trial is not None and trial.folder.fail(cause)
         with suppress(OSError):
             while data:
@@ -233,7 +234,8 @@ class _Supervisor:
             time.sleep(GRACE_SECONDS)  # the launcher kills all others when one exits
             return EXIT_INTERRUPTED
         status = status or 0
-        cause = machine_faults.with_host(self._describe_death(status))
+        cause = crash_notice.explain_crash(self._describe_death(status))
+        cause = machine_faults.with_host(cause)
         if trial is None or trial.folder.fail(cause):
             printing.print_stderr(f"dsgd-bench: {cause}")
             print_continuation(cause)

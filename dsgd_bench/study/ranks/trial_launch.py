@@ -6,6 +6,7 @@ from contextlib import suppress
 from dsgd_bench import trace
 from dsgd_bench.config import naming
 from dsgd_bench.errors import DsgdError, HangError, TraceError
+from dsgd_bench.fabric.gpu import crash_notice
 from dsgd_bench.host import cma, processes
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import (
@@ -146,7 +147,8 @@ def _explain_exit_status(status: int, trial: Trial, folder: TrialFolder) -> str:
             "the trial never started, the ranks could not connect to each other: run "
             "dsgd-bench doctor"
         )
-    return ": ".join(filter(None, (reason, crash_output.find_crash(output))))
+    reason = ": ".join(filter(None, (reason, crash_output.find_crash(output))))
+    return crash_notice.explain_crash(reason, output)
 
 
 def _read_log(folder: TrialFolder) -> str:

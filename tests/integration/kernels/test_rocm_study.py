@@ -80,7 +80,7 @@ def test_a_study_equals_the_cpu_and_notes_its_fallbacks(dsgd_bench, tmp_path):
     )
     assert losses["adpsgd"][-1] < losses["adpsgd"][0]
     origin = by_kind["allreduce"].provenance
-    assert origin["gpu"] == ["emulated, CuPy 14.0, ROCm 70051831"]
+    assert origin["gpu"] == ["emulated, CuPy 14.2.0, ROCm 70051831"]
     assert [gpu["number"] for gpu in origin["gpus"]] == [0, 1]
     assert origin["gpu_collectives"]["why"] == "RCCL works"
     assert origin["gpu_transport"]["windows"] == "ipc"

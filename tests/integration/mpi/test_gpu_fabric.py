@@ -1,12 +1,16 @@
 """GPU transport selection and its use of MPI, on an emulated GPU."""
 
 import threading
+from contextlib import nullcontext
+from itertools import count
+from operator import attrgetter
 
 import numpy as np
 import pytest
 from mpi4py import MPI
 
 from dsgd_bench.arrays.gpu_platforms import ROCM
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from tests.support.gpu import mock_gpu
 
@@ -31,11 +35,17 @@ def fabric():
     comm.Free()
 
 
-@pytest.mark.parametrize("asked", ["auto", "gpu-aware"])
-def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric, asked):
+@pytest.mark.parametrize("asked", ["auto", "ipc", "gpu-aware"])
+def test_gpu_aware_mpi_needs_a_request_and_keeps_ipc(gpu_fabric_factory, fabric, asked):
     mock_gpu.make_gpu_aware(fabric)
-    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), asked)
-    assert device.transport.messages == "gpu-aware"
+    transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), asked).transport
+    assert transport.messages == (asked if asked == "gpu-aware" else "staged")
+    assert transport.windows == "ipc"
+
+
+def test_iallreduce_gets_host_memory_only(gpu_fabric_factory, fabric):
+    mock_gpu.make_gpu_aware(fabric)
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "gpu-aware")
     x = device.gpu.put(np.full(11, float(fabric.rank)))
     with pytest.raises(TypeError), fabric.averaging(x):  # where Open MPI crashes
         pass
@@ -51,8 +61,9 @@ def test_amd_gpus_need_a_rocm_aware_library(
     monkeypatch.setattr("dsgd_bench.fabric.gpu.fabric.cupy_platform", lambda: ROCM)
     mock_gpu.make_gpu_aware(fabric)  # for CUDA
     fabric.reports_rocm_support = lambda: rocm_aware
-    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto")
-    assert device.transport.messages == ("gpu-aware" if rocm_aware else "staged")
+    rejected = pytest.raises(ConfigError, match="not GPU-aware")
+    with nullcontext() if rocm_aware else rejected:
+        gpu_fabric_factory(fabric, mock_gpu.Gpu(), "gpu-aware")
 
 
 def test_ipc_is_chosen_if_additions_are_atomic(gpu_fabric_factory, fabric):
@@ -64,25 +75,27 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
     gpu_fabric_factory, fabric, monkeypatch
 ):
     """A peer reads before the owner's additions of a round, and writes after them."""
-    from dsgd_bench.fabric.gpu import fabric as module
+    from dsgd_bench.fabric.gpu import ipc_self_test as module
 
     opened, stale, barrier = [], {}, fabric.barrier
+    add = module.IpcSelfTest._add
 
     class Peer(mock_gpu.PeerIpcVector):
         def __init__(self, *arguments):
             super().__init__(*arguments)
             opened.append(self.vector)
 
-    def start_round():
-        barrier()
+    def add_in_round(*arguments):
         stale.update({id(vector): vector.get() for vector in opened})
         barrier()
+        add(*arguments)
 
     def accumulate(factor, x, y, scratch):
         total = stale.get(id(y), y.values)
         total += factor * x.get()
 
     def end_round():
+        mock_gpu.finish()
         if stale:
             barrier()
             for vector in opened:
@@ -91,25 +104,49 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
     monkeypatch.setattr(module.memory, "PeerIpcVector", Peer)
     monkeypatch.setattr(module, "accumulate", accumulate)
     monkeypatch.setattr(module.cuda, "finish", end_round)
-    monkeypatch.setattr(fabric, "barrier", start_round)
+    monkeypatch.setattr(module.IpcSelfTest, "_add", add_in_round)
     transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport
     assert transport.windows == ("staged" if fabric.size > 1 else "ipc")
     assert ("not atomic" in transport.why) == (fabric.size > 1)
 
 
 @pytest.mark.mpi(min_size=2)
-def test_all_ranks_fall_back_if_one_cannot_open_a_peer(
-    gpu_fabric_factory, fabric, monkeypatch
+@pytest.mark.parametrize("failing_rank", [0, 1])
+@pytest.mark.parametrize(
+    ("name", "call"),
+    [
+        ("memory.IpcVector.__init__", 1),
+        ("memory.IpcVector.__init__", 2),
+        ("memory.PeerIpcVector.__init__", 1),
+        ("Scratch", 1),
+        ("accumulate", 1),
+        ("accumulate", 70),
+        ("cuda.finish", 5),
+        ("arrays.to_host", 1),
+        ("memory.PeerIpcVector.close", 1),
+        ("memory.IpcVector.close", 2),
+    ],
+)
+def test_all_ranks_fall_back_if_one_fails_at_any_stage(
+    gpu_fabric_factory, fabric, monkeypatch, name, call, failing_rank
 ):
-    from dsgd_bench.arrays import memory
+    from dsgd_bench.fabric.gpu import ipc_self_test
 
-    def refuse(*_):
-        raise RuntimeError("no peer access")
+    original, calls = attrgetter(name)(ipc_self_test), count(1)
 
-    if fabric.rank == 1:
-        monkeypatch.setattr(memory, "PeerIpcVector", refuse)
+    def fail_once(*arguments):
+        is_due = next(calls) == call
+        result = None if is_due and "init" in name else original(*arguments)
+        if is_due:
+            raise (OverflowError, MemoryError)[failing_rank]("a broken\ndriver")
+        return result
+
+    if fabric.size == 2 and fabric.rank == failing_rank:
+        monkeypatch.setattr(f"{ipc_self_test.__name__}.{name}", fail_once)
     transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport
-    assert ("no peer access" in transport.why) == (fabric.size > 1)
+    assert all(other == transport for other in fabric.gather(transport))
+    assert transport.windows == ("staged" if fabric.size == 2 else "ipc")
+    assert ("(a broken driver)" in transport.why) == (fabric.size == 2)
 
 
 @pytest.mark.parametrize("started_before", [False, True])
@@ -142,4 +179,4 @@ def test_a_helper_has_its_own_stream_and_sees_earlier_work(gpu_fabric_factory, f
     helper.join()
     helper.close()
     assert events[0] is not threading.current_thread()
-    assert (events[1], x.get().tolist()) == ([1, 1], [2, 2])
+    assert (events[-1], x.get().tolist()) == ([1, 1], [2, 2])

@@ -15,6 +15,7 @@ CHECKS = (
     "sixteen_bits_travel_with_and_without_nccl",
     "sixteen_bit_osgp_is_exact_on_gpus",
     "ranks_on_one_gpu_get_one_warning",
+    "a_failed_test_of_ipc_gets_one_warning",
     "overlap_equals_the_cpu",
     "every_edit_of_a_gradient_is_noticed",
     "synchronizations_do_not_grow_with_the_layers",

@@ -1,4 +1,4 @@
-"""Eight emulated CUDA devices, for the CPU build of PyTorch and without CuPy.
+"""Four emulated CUDA devices, for the CPU build of PyTorch and without CuPy.
 
 The package runs unchanged on tensors of device ``cuda:N``: PyTorch dispatches to
 `torch_backend.cpp`, and ``import cupy`` finds a stand-in that runs the package's own
@@ -7,8 +7,13 @@ synchronizations and detects missing ones. Tests read the counts from `support.g
 
 `rocm.install` turns the stand-in into CuPy's ROCm build.
 
-CUDA graphs, GPU-aware MPI and reduced-precision cuBLAS are not emulated, and Gloo
-replaces NCCL in PyTorch's process groups.
+``CUDA_VISIBLE_DEVICES`` selects up to eight devices. As with an MPI library that is not
+GPU-aware, passing a device array to MPI is a segmentation fault. If CuPy's version is
+set to 14.3.0, IPC handles cannot be opened, as in that version.
+
+CUDA graphs, the memory pool and reduced-precision cuBLAS are not emulated, and Gloo
+replaces NCCL in PyTorch's process groups. Nothing is compiled at its first use; see
+`null_driver` for that.
 
 The emulator does not see races between processes or in mapped host memory; `mock_gpu`
 exposes the former. ``make test-hiprtc`` compiles the kernels for AMD GPUs with hiprtc

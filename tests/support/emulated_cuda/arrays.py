@@ -1,6 +1,7 @@
 """Emulated CuPy arrays: NumPy arrays with memory accounting and access tracking."""
 
 import ctypes
+import signal
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -124,9 +125,10 @@ class ndarray(NDArrayOperatorsMixin):  # noqa: N801 - CuPy's name
         return DLPACK_CUDA, self.device.id
 
     def __dlpack__(self, stream=None, **options):
-        if stream != -1:  # the consumer's stream waits for the current one
-            event = get_current_stream().record(Event())
-            driver.wait_event(stream or 0, event.ptr)
+        if stream == -1:  # only mpi4py asks so, and MPI then reads the device's memory
+            signal.raise_signal(signal.SIGSEGV)
+        event = get_current_stream().record(Event())
+        driver.wait_event(stream or 0, event.ptr)
         capsule = self.values.__dlpack__()
         device_field = _capsule_pointer(capsule, b"dltensor") + 8  # after the pointer
         view_memory(device_field, 2, np.intc)[:] = self.__dlpack_device__()

@@ -27,7 +27,8 @@ class Device:
     compute_capability = "90"
 
     def __init__(self, number):
-        self.id, self.pci_bus_id = number, f"0000:{number:02}:00.0"
+        self.id = number
+        self.pci_bus_id = f"0000:{driver.list_visible_devices()[number]:02}:00.0"
 
     def use(self):
         driver.set_device(self.id)
@@ -85,7 +86,7 @@ def install() -> None:
     )
     _add_module(
         "cupy",
-        __version__="14.0",
+        __version__="14.2.0",
         cuda=cuda,
         array=runtime.staged_array,
         ndarray=arrays.ndarray,

@@ -1,13 +1,14 @@
 """Python binding of `driver.h`."""
 
 import ctypes
+import os
 from collections.abc import Callable
 from ctypes import c_bool, c_char_p, c_int, c_long, c_size_t, c_void_p
 from typing import Any
 
 from tests.support.emulated_cuda import build
 
-DEVICES = 8
+DEVICES = 4
 DEVICE_BYTES = 80 * 2**30
 PER_THREAD_STREAM = 2
 
@@ -57,6 +58,14 @@ synchronize_device = _bind("synchronize_device", None)
 
 synchronizations = _bind("synchronizations", c_long)
 _take_races = _bind("take_races", c_size_t, c_char_p, c_size_t)
+
+
+def list_visible_devices() -> list[int]:
+    """Return the node's numbers of the devices that this process sees."""
+    listed = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if listed is None:
+        return list(range(DEVICES))
+    return [int(number) for number in listed.split(",") if number]
 
 
 def take_races() -> list[str]:

@@ -4,6 +4,7 @@
 import ctypes
 import mmap
 import os
+import sys
 import weakref
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from tests.support.emulated_cuda import arrays, driver, libcuda
 
 is_hip = False
 memcpyHostToDevice, memcpyDefault = 1, 4
+IPC_HANDLE_BYTES = 64
 
 getDevice, streamWaitEvent = driver.get_device, driver.wait_event
 
@@ -21,6 +23,7 @@ getDevice, streamWaitEvent = driver.get_device, driver.wait_event
 ERROR_NAMES = {
     1: "cudaErrorInvalidValue",
     2: "cudaErrorMemoryAllocation",
+    100: "cudaErrorNoDevice",
     712: "cudaErrorHostMemoryAlreadyRegistered",
     713: "cudaErrorHostMemoryNotRegistered",
 }
@@ -42,7 +45,9 @@ def check_status(status):
 
 
 def getDeviceCount():
-    return driver.DEVICES
+    if not (devices := driver.list_visible_devices()):
+        raise CUDARuntimeError(100)
+    return len(devices)
 
 
 def getDeviceProperties(number):
@@ -171,11 +176,15 @@ def malloc(nbytes):
 
 
 def ipcGetMemHandle(address):
-    return f"/proc/{os.getpid()}/fd/{_blocks[address].descriptor}".encode()
+    """Return a path, padded like a real handle with bytes that are not ASCII."""
+    path = f"/proc/{os.getpid()}/fd/{_blocks[address].descriptor}\0".encode()
+    return path.ljust(IPC_HANDLE_BYTES, b"\xc1")
 
 
 def ipcOpenMemHandle(handle, flags):
-    return _map(os.open(handle, os.O_RDWR), 0)
+    if sys.modules["cupy"].__version__ == "14.3.0" and not handle.isascii():
+        raise OverflowError("value too large to convert to char")
+    return _map(os.open(handle.partition(b"\0")[0], os.O_RDWR), 0)
 
 
 def free(address):

@@ -73,7 +73,7 @@ CUDA_MODULE = {
         including_emulation or PROPERTIES.major >= 8
     ),
     "is_current_stream_capturing": lambda: False,
-    "device_count": lambda: driver.DEVICES,
+    "device_count": lambda: len(driver.list_visible_devices()),
     "get_device_name": lambda device=None: PROPERTIES.name,
     "get_device_properties": lambda device=None: PROPERTIES,
     "current_device": lambda: driver.get_device(),  # noqa: PLW0108 - must be a function

@@ -433,6 +433,7 @@ def install() -> None:
         types.ModuleType(f"dsgd_bench.arrays.{name}") for name in ("cuda", "memory")
     )
     names = "Gpu SideStream finish record_work copy start_copy copy_from_host"
+    cuda.cupy_version = lambda: "14.2.0"
     for name in names.split():
         setattr(cuda, name, globals()[name])
     setattr(cuda, "kernels", Kernels)  # noqa: B010 (mypy knows no such attribute)

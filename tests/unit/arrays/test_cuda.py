@@ -17,7 +17,7 @@ def test_missing_cupy_names_the_extra_that_matches_pytorch(tmp_path):
     (tmp_path / "cupy.py").write_text("raise ImportError('No module named cupy')")
     code = "sys.modules['torch.version'] = type('Version', (), {'cuda': '13.0'})"
     text = run_and_capture(tmp_path, f"{code}; arrays.get_device('cuda')")
-    assert text.endswith("pip install 'cupy-cuda13x[ctk]' nvidia-nccl-cu13")
+    assert text.endswith(" install 'cupy-cuda13x[ctk]>=14.1,!=14.3.0' nvidia-nccl-cu13")
 
 
 def test_reports_missing_gpu(tmp_path):

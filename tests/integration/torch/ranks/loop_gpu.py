@@ -1,5 +1,8 @@
 """Checks of `DistributedOptimizer` on GPUs, real or emulated; see `gpus`."""
 
+from contextlib import nullcontext
+from unittest.mock import patch
+
 import numpy as np
 import torch
 
@@ -64,6 +67,17 @@ def ranks_on_one_gpu_get_one_warning():
             train_on("cuda", "allreduce", {"collectives": collectives})
         assert len(printed) == count, printed
         assert all("2 ranks share a GPU" in line for line in printed)
+
+
+def a_failed_test_of_ipc_gets_one_warning():
+    from dsgd_bench.arrays import memory
+
+    broken = patch.object(memory, "PeerIpcVector", side_effect=OverflowError("a byte"))
+    for name, count in (("allreduce", 0), ("adpsgd", 1)):
+        with warnings_of_any_rank() as printed, broken if RANK else nullcontext():
+            assert np.isfinite(train_on("cuda", name, {})).all()
+        assert len(printed) == count, printed
+        assert all("handicaps AD-PSGD" in x and "(a byte)" in x for x in printed)
 
 
 if __name__ == "__main__":

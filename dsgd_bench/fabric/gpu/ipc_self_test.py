@@ -1,0 +1,103 @@
+"""The self-test of CUDA IPC between the ranks of one host.
+
+Without native peer atomics, an addition to a peer's memory is a read and a write, and
+loses updates only if another rank adds at the same time. So all ranks add to every
+vector, including their own: with two ranks, the owner is the only other writer.
+"""
+
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+
+import numpy as np
+
+from dsgd_bench import arrays
+from dsgd_bench.arrays import Array, Scratch, cuda, memory
+from dsgd_bench.arrays.updates import accumulate
+from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.gpu import ipc_fallback
+
+TEST_ELEMENTS = 1024
+"""Number of elements sent to test a transport."""
+
+ROUNDS, ADDITIONS_PER_ROUND = 4, 25
+"""Rounds of the test, and additions per round, rank and vector.
+
+The ranks meet before every round, so that their kernels overlap."""
+
+
+class IpcSelfTest:
+    """Concurrent additions to all ranks' vectors, in stages that any rank may fail."""
+
+    def __init__(self, fabric: Fabric) -> None:
+        self._fabric = fabric
+        self._allocations, self._mappings = ExitStack(), ExitStack()
+        self._targets: list[Array] = []
+        self._failure = ""
+
+    def run(self) -> str:
+        """Return why IPC does not work, equally on all ranks; empty if it works."""
+        if self._run_stage("export memory for IPC", self._allocate):
+            handles = self._fabric.gather(self._own.handle)
+            self._test_additions(handles)
+        # A vector may be freed only after all ranks have closed it.
+        self._run_stage("unmap a peer's memory", self._mappings.close)
+        self._run_stage("free memory for IPC", self._allocations.close)
+        return self._failure
+
+    def _test_additions(self, handles: list[bytes]) -> None:
+        adding = "add to a peer's memory"
+        stages: list[tuple[str, Callable[[], str | None]]] = [
+            ("map a peer's memory", lambda: self._map(handles)),
+            (adding, lambda: self._add(0.0, 1)),  # the first launch compiles the kernel
+            *[(adding, lambda: self._add(1.0, ADDITIONS_PER_ROUND))] * ROUNDS,
+            ("read memory that peers have added to", self._check_sums),
+        ]
+        for action, stage in stages:
+            if not self._run_stage(action, stage):
+                return
+
+    def _run_stage(self, action: str, stage: Callable[[], str | None]) -> bool:
+        """Run a stage, and return whether no rank has failed so far; collective."""
+        try:
+            failure = stage()
+        except Exception as error:  # noqa: BLE001 (the other ranks would wait)
+            cause = " ".join(str(error).split()) or type(error).__name__
+            failure = f"the GPU driver cannot {action} ({cause})"
+        failures = self._fabric.gather(failure)
+        self._failure = self._failure or next(filter(None, failures), "")
+        return not self._failure
+
+    def _allocate(self) -> None:
+        def allocate() -> memory.IpcVector:
+            vector = memory.IpcVector(TEST_ELEMENTS, np.float32)
+            return self._allocations.enter_context(closing(vector))
+
+        self._own, self._ones = allocate(), allocate()
+        self._ones.vector[...] = 1.0
+
+    def _map(self, handles: list[bytes]) -> str | None:
+        for rank, handle in enumerate(handles):
+            if rank == self._fabric.rank:
+                self._targets.append(self._own.vector)
+                continue
+            try:
+                peer = memory.PeerIpcVector(handle, TEST_ELEMENTS, np.float32)
+            except OverflowError:
+                if cuda.cupy_version() == ipc_fallback.FAULTY_CUPY_VERSION:
+                    return ipc_fallback.FAULTY_CUPY
+                raise
+            self._targets.append(self._mappings.enter_context(closing(peer)).vector)
+        return None
+
+    def _add(self, value: float, times: int) -> None:
+        ones = self._ones.vector
+        scratch = Scratch(ones)
+        for target in self._targets:  # in the same order on all ranks, to contend
+            for _ in range(times):
+                accumulate(value, ones, target, scratch)
+        cuda.finish()
+
+    def _check_sums(self) -> str | None:
+        expected = ROUNDS * ADDITIONS_PER_ROUND * self._fabric.size
+        is_exact = (arrays.to_host(self._own.vector) == expected).all()
+        return None if is_exact else ipc_fallback.NOT_ATOMIC
