@@ -15,7 +15,7 @@ VENV := .venv$(if $(filter mpich,$(MPI)),,-$(MPI))
 BIN := $(VENV)/bin
 
 # This file has the everyday targets; `make help` also lists the included ones.
-include .ci/environments.mk .ci/suites.mk .ci/results.mk
+include .ci/environments.mk .ci/suites.mk .ci/cupy.mk .ci/results.mk
 
 .PHONY: help install smoke sweep test test-all check format docs reference release clean
 .DEFAULT_GOAL := help
