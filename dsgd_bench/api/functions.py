@@ -5,6 +5,7 @@ first use. They share their implementation with the ``dsgd-bench`` commands.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,8 @@ from dsgd_bench.analysis import run_cache
 from dsgd_bench.api.execution import positive_int, results_of, simulate_with_progress
 from dsgd_bench.api.results import Results
 from dsgd_bench.config import env_sweep, groups, networks, nodes, report_settings
-from dsgd_bench.config.cells import node_forms, throttle
+from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.inputs import with_inputs
-from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -89,13 +89,8 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.study import allocation, plan, runner
+    from dsgd_bench.study import allocation, gpu_fit, plan, preparation, runner
     from dsgd_bench.study.progress import show_study_progress
-    from dsgd_bench.study.requested_gpus import (
-        add_job_gpus,
-        measure_on_gpus,
-        use_job_gpus,
-    )
     from dsgd_bench.study.reuse import adoption
 
     environment.check_integer_variables()
@@ -108,17 +103,17 @@ def run(
     machine_spec = Machine() if machine is None else config.read_machine(machine)
     job = allocation.find_allocation(machine_spec)
     resolved = _resolve_study(study, ranks, machine_spec.node_sizes, job)
-    with_gpus = add_job_gpus(machine_spec)
-    resolved = measure_on_gpus(resolved, with_gpus)
-    if ranks is None:
-        resolved = _fit_to_gpus(resolved, with_gpus)
-    resolved = allocation.fit_groups(resolved, with_gpus)
-    resolved = _calibrate(resolved, Path(results), machine_spec, progress=progress)
-    resolved = use_job_gpus(resolved, with_gpus)
-    resolved = throttle.with_throttle(resolved, machine_spec)
-    resolved = benchmark_targets.for_machine(resolved, with_gpus)
+    site = preparation.Site(machine_spec)
+    resolved = preparation.prepare_study(
+        resolved,
+        site,
+        partial(_calibrate, results=Path(results), progress=progress),
+        fits_job=True,
+        fits_gpus=ranks is None and gpu_fit.has_default_sizes(resolved),
+    )
     resolved = env_sweep.expand(resolved, machine_spec)
     plan.check(resolved, machine_spec)
+    preparation.warn_of_shared_gpus(resolved, site)
     config.check_measured(resolved)
     allocation.check_launchable(resolved, machine_spec)
     resolved = adoption.adopt(resolved, Path(results))
@@ -194,10 +189,15 @@ def simulate(  # noqa: PLR0913 (mirrors the command-line options)
     >>> results.points.units["time_per_epoch"]
     's'
     """
+    from dsgd_bench.study import preparation
+
     environment.check_working_directory()
     network = None if profile is None else str(profile)
-    resolved = _resolve_study(study, ranks)
-    resolved = _calibrate(resolved, Path(results), None, progress=progress)
+    resolved = preparation.prepare_study(
+        _resolve_study(study, ranks),
+        preparation.Site(Machine(), "network"),
+        lambda study, _: _calibrate(study, None, Path(results), progress=progress),
+    )
     resolved = networks.with_simulated_network(resolved, network, seed)
     jobs = positive_int(jobs, "jobs")
     if rerun_legacy:
@@ -260,22 +260,8 @@ def load(
     return loaded
 
 
-def _fit_to_gpus(study: Study, machine: Machine) -> Study:
-    """Return a sweep without the default sizes at which ranks would share a GPU."""
-    from dsgd_bench.study import gpu_fit
-
-    if not (gpu_fit.uses_gpus(study) and gpu_fit.has_default_sizes(study)):
-        return study
-    limit = gpu_fit.find_limit(study.trials[0], machine)
-    sizes, reason = gpu_fit.fit_sizes(study, limit)
-    if not sizes:
-        return study
-    printing.print_stderr(f"dsgd-bench: {reason}")
-    return read_study(study, {"study.ranks": sizes})
-
-
 def _calibrate(
-    study: Study, results: Path, machine: Machine | None, *, progress: bool
+    study: Study, machine: Machine | None, results: Path, *, progress: bool
 ) -> Study:
     """Return the study with its pilot's choices for the settings that it omits."""
     from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate

@@ -87,6 +87,7 @@ def add_study_arguments(
     command.set_defaults(
         nodes_of=nodes_of,
         rank_nodes=(),
+        gather_gpus=tuple,
         pilot_seconds=0.0,
         shorthands={},
         node_gpus=None,

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli import benchmark_options, job_fit, node_options, size_option
+from dsgd_bench.cli import benchmark_options, node_options, size_option
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -15,6 +15,7 @@ from dsgd_bench.spec.machine import Machine
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Study
     from dsgd_bench.study.plan import TrialCost
+    from dsgd_bench.study.preparation import Site
 
 
 def read_study_and_machine(
@@ -37,29 +38,23 @@ def read_study_and_machine(
     """
     from dsgd_bench import config
     from dsgd_bench.config import env_sweep
-    from dsgd_bench.study import plan
+    from dsgd_bench.study import plan, preparation
 
     machine = read_machine(arguments)
     study = _load_study(arguments, (), node_sizes)
-    reason = fit_job and job_fit.skip_oversized(arguments, study, machine, node_sizes)
-    if reason:
-        if warn:
-            printing.print_stderr(f"dsgd-bench: {reason}")
-        study = _load_study(arguments, (), node_sizes)
     if getattr(arguments, "ranks", None) and not getattr(arguments, "trials", None):
         _warn_about_omissions(study, arguments.ranks)  # before a pilot takes its time
-    study = _complete_study(study, arguments)
+    study = _prepare_study(study, arguments, fit_job=fit_job)
     study = env_sweep.expand(study, machine)
     if getattr(arguments, "trials", None):
         study = config.select_listed(study, arguments.trials)
     if getattr(arguments, "ranks", None):
         study = config.select_ranks(study, arguments.ranks)
     costs = plan.check(study, machine)
-    sharing = job_fit.describe_shared_gpus(arguments, study, machine)
     if warn:
         warn_about_short_budgets(costs)
-    if warn and sharing:
-        printing.print_stderr(f"dsgd-bench: warning: {sharing}")
+    if warn or arguments.rank_nodes:  # every rank takes part in counting the GPUs
+        preparation.warn_of_shared_gpus(study, describe_site(arguments))
     return study, machine
 
 
@@ -110,7 +105,7 @@ def read_named_study(
     otherwise those of the simulated network, the batch job or the machine file.
     A pilot chooses the settings that the study leaves open.
     """
-    return _complete_study(_load_study(arguments, changes, node_sizes), arguments)
+    return _prepare_study(_load_study(arguments, changes, node_sizes), arguments)
 
 
 def _load_study(
@@ -139,37 +134,45 @@ def _load_study(
         raise
 
 
-def _complete_study(study: "Study", arguments: argparse.Namespace) -> "Study":
-    """Return a study with its device, its pilot's choices and its throttle."""
-    from dsgd_bench.config.cells import problem_parts, throttle
-    from dsgd_bench.config.standard import benchmark_targets
-    from dsgd_bench.study import allocation, message_fit, requested_gpus
+def describe_site(arguments: argparse.Namespace) -> "Site":
+    """Return the place where the command's study will run."""
+    from dsgd_bench.study.preparation import Site
 
     machine = read_machine(arguments)
-    if arguments.nodes_of == "job":
-        machine = requested_gpus.add_job_gpus(machine)
-    if arguments.nodes_of != "network":
-        study = requested_gpus.measure_on_gpus(study, machine)
-        study = job_fit.fit_to_gpus(arguments, study, machine)
-    is_launched_here = arguments.nodes_of == "job" or machine.local
-    if (
-        is_launched_here
-        and arguments.nodes_of != "network"
-        and not arguments.rank_nodes
-    ):
-        study = allocation.fit_groups(study, machine)
-    fitted = message_fit.fit_to_model(study)
-    if fitted is not study and not environment.launcher_rank():
-        printing.print_stderr(f"dsgd-bench: {message_fit.describe_change(fitted)}")
-    study = fitted
-    if problem_parts.list_unpiloted(study):
+    return Site(
+        machine, arguments.nodes_of, arguments.rank_nodes, arguments.gather_gpus
+    )
+
+
+def _prepare_study(
+    study: "Study", arguments: argparse.Namespace, *, fit_job: bool = False
+) -> "Study":
+    """Apply `preparation.prepare_study`, and add the sizes that it has chosen.
+
+    They become an override, because ``submit`` passes the overrides to its jobs.
+    """
+    from dsgd_bench.config import sweep
+    from dsgd_bench.study import preparation
+
+    def calibrate(study: "Study", machine: Machine) -> "Study":
         from dsgd_bench.cli import command_pilot
 
-        study = command_pilot.calibrate(study, arguments, machine)
-    if arguments.nodes_of != "network":
-        study = requested_gpus.use_job_gpus(study, machine)
-        study = throttle.with_throttle(study, machine, arguments.rank_nodes)
-    return benchmark_targets.for_machine(study, machine)
+        return command_pilot.calibrate(study, arguments, machine)
+
+    selects = getattr(arguments, "ranks", None) or getattr(arguments, "trials", None)
+    written = sweep.override({}, arguments.set).get("study", {})
+    prepared = preparation.prepare_study(
+        study,
+        describe_site(arguments),
+        calibrate,
+        fits_job=fit_job and not selects,
+        fits_gpus=not (selects or "ranks" in written or "nodes" in written),
+    )
+    for key in ("ranks", "nodes") if study.tables else ():
+        sizes = prepared.tables["study"].get(key)
+        if sizes != study.tables["study"].get(key):
+            arguments.set = [*arguments.set, f"study.{key}={sizes}"]
+    return prepared
 
 
 def read_study_for_mpi(
@@ -200,10 +203,10 @@ def print_data_assumptions(study: "Study") -> None:
 def describe_options(study: "Study") -> Iterator[str]:
     """Yield how the options that are easy to mistype were understood."""
     from dsgd_bench.analysis import stand_in
-    from dsgd_bench.cli.critical_batch_option import KIND
     from dsgd_bench.config.cells import node_forms
+    from dsgd_bench.config.overrides.model_options import DILUTED
 
-    diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == KIND}
+    diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == DILUTED}
     if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
         yield f"digits stand in for {batches}; both must be in samples, or in tokens"
     yield from node_forms.explain_absence(study)

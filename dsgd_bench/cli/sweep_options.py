@@ -5,11 +5,9 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from dsgd_bench.cli import critical_batch_option
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
-from dsgd_bench.io.phrases import join_names
 
 Table = dict[str, Any]
 
@@ -24,9 +22,6 @@ MODEL_KEYS = {
     "--add": "benchmark.add",
 }
 """The options that the standard benchmark shares, with their keys in other studies."""
-
-EMULATION_KEYS = ("compute.mode", "compute.seconds", "compute.parameters")
-"""The overrides that decide how a workload's gradients are timed."""
 
 
 class OptionChange(str):
@@ -91,64 +86,37 @@ def describe_model(arguments: argparse.Namespace, tables: Table) -> None:
 
     A command may read its study again, and then finds nothing left to turn.
     """
+    from dsgd_bench.config import sweep
+    from dsgd_bench.config.overrides import model_options
+
     flags = {x.flag for x in arguments.set if isinstance(x, OptionChange)}
-    flags |= critical_batch_option.imply_flag(arguments, tables)
-    is_diluted = critical_batch_option.selects_stand_in(arguments, tables, flags)
-    model_keys = (
-        MODEL_KEYS | {"--batch": "problem.model_batch"} if is_diluted else MODEL_KEYS
+    others = [x for x in arguments.set if not _is_option(x, "--batch")]
+    written = _rename_keys(others, MODEL_KEYS)
+    relevant = [x for x in written if x.lstrip().startswith(model_options.SECTIONS)]
+    model = model_options.describe_model(
+        tables,
+        sweep.override({}, relevant),
+        flags,
+        is_simulated=getattr(arguments, "nodes_of", "") == "network",
+        name=str(arguments.study),
     )
-    changes = []
-    for change in arguments.set:
-        if isinstance(change, OptionChange):
-            changes.append(f"{model_keys[change.flag]}={change.partition('=')[2]}")
-        else:
-            changes.append(change)
-    keys = {change.partition("=")[0].strip() for change in changes}
-    compute = _read_section(tables, "compute")
-    is_emulated = compute.get("mode") == "emulated"
-    keeps_time = is_emulated and "seconds" in compute and "compute.seconds" not in keys
-    notes = critical_batch_option.describe_plain_batch(tables, flags, keys)
-    implied = []  # the user's own overrides follow these
-    if "--critical-batch" in flags:
-        implied.append(f'problem.kind="{critical_batch_option.KIND}"')
-    if "--gradient-time" in flags and not is_emulated:
-        implied.append('compute.mode="emulated"')
-    if "--parameters" in flags and keeps_time:
-        notes.append(
-            f"a gradient still takes the study's {compute['seconds']} s: give that of "
-            "the large model with --gradient-time"
-        )
-    if "--workload" in flags:
-        implied.append('problem.kind="torch"')
-        notes += _describe_defaults(tables, keys)
-        is_open = keys.isdisjoint(EMULATION_KEYS) and "parameters" not in compute
-        is_simulated = getattr(arguments, "nodes_of", "") == "network"
-        if is_open and not is_simulated:
-            implied.append('compute.mode="measured"')
-        elif is_open and keeps_time:
-            notes.append(
-                "a simulation does not time gradients, so each takes the study's "
-                f"{compute['seconds']} s: give your model's with --gradient-time"
-            )
-    arguments.set = [*implied, *changes]
-    for note in () if environment.launcher_rank() else notes:
+    implied = [f'{key}="{value}"' for key, value in model.implied.items()]
+    keys = MODEL_KEYS | {"--batch": model.batch_key}
+    arguments.set = [*implied, *_rename_keys(arguments.set, keys)]
+    for note in () if environment.launcher_rank() else model.notes:
         printing.print_stderr(f"dsgd-bench: {note}")
 
 
-def _describe_defaults(tables: Table, keys: set[str]) -> Sequence[str]:
-    """Return a note if a workload keeps settings that were meant for another model."""
-    problem, kept = _read_section(tables, "problem"), {}
-    if "optimizer.kind" not in keys:
-        kind = _read_section(tables, "optimizer").get("kind", "sgd")
-        kept["--optimizer"] = f"optimizer {kind}"
-    if "problem.batch" not in keys and "batch" in problem:
-        kept["--batch"] = f"batch of {problem['batch']} per rank"
-    if not kept or "workload" in problem:
-        return []
-    settings, flags = join_names(list(kept.values())), join_names(list(kept))
-    return [f"the workload keeps the study's {settings}: give yours with {flags}"]
+def _is_option(change: str, flag: str) -> bool:
+    return isinstance(change, OptionChange) and change.flag == flag
 
 
-def _read_section(tables: Table, name: str) -> Table:
-    section = tables.get(name)
-    return section if isinstance(section, dict) else {}
+def _rename_keys(changes: Sequence[str], keys: dict[str, str]) -> list[str]:
+    """Return the changes, with the key of each option taken from `keys`."""
+    renamed = []
+    for change in changes:
+        if isinstance(change, OptionChange):
+            renamed.append(f"{keys[change.flag]}={change.partition('=')[2]}")
+        else:
+            renamed.append(change)
+    return renamed

@@ -28,9 +28,9 @@ from dsgd_bench.cli.console import (
     format_size,
     print_unwrapped,
 )
-from dsgd_bench.cli.job_fit import describe_shared_gpus
 from dsgd_bench.cli.study_input import (
     describe_options,
+    describe_site,
     read_study_and_machine,
     short_budget_warnings,
     warn_about_mpi_bugs,
@@ -70,7 +70,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
-    from dsgd_bench.study import allocation
+    from dsgd_bench.study import allocation, preparation
     from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read_study_and_machine(arguments)
@@ -80,8 +80,7 @@ def execute(arguments: argparse.Namespace) -> int:
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
-    if sharing := describe_shared_gpus(arguments, study, machine):
-        printing.print_stderr(f"dsgd-bench: warning: {sharing}")
+    preparation.warn_of_shared_gpus(study, describe_site(arguments))
     return 0
 
 

@@ -85,3 +85,15 @@ def test_plain_digits_get_a_warning_above_16_ranks(ranks, model, warns, capsys):
     arguments = parse("plan", "sweep", *SMALL, f"--set=study.ranks=2,{ranks}", *model)
     study_input.read_study_and_machine(arguments, warn=True)
     assert capsys.readouterr().err.count("--critical-batch and --batch") == warns
+
+
+@pytest.mark.parametrize("is_mapping", [False, True])
+def test_python_accepts_the_overrides_of_the_command_line(is_mapping):
+    values = {"problem.critical_batch": 800, "problem.model_batch": 8}
+    changes = [f"{key}={value}" for key, value in values.items()]
+    options = [f"--set={change}" for change in changes]
+    expected = study_input.read_named_study(parse("plan", "sweep", *SMALL, *options))
+    small = loader.read_study("sweep", [x.removeprefix("--set=") for x in SMALL])
+    study = loader.read_study(small, values if is_mapping else changes)
+    assert study.trials == expected.trials
+    assert {trial.problem.kind for trial in study.trials} == {"diluted-digits"}

@@ -23,6 +23,7 @@ def test_a_job_runs_the_sizes_that_fit(options, node_sizes, ranks, reason, capsy
     arguments = parser.parse_args(
         ["run", "sweep", "--set=algorithm.kind=sgp", *options]
     )
+    arguments.rank_nodes = [str(i) for i, n in enumerate(node_sizes) for _ in range(n)]
     study, _ = read_study_for_mpi(arguments, node_sizes, warn=True, fit_job=True)
     assert {trial.ranks for trial in study.trials} == ranks
     assert {t.ranks for t in study.trials if t.slowdown.factor == 10} == {max(ranks)}

@@ -12,7 +12,7 @@ from dsgd_bench.cli.commands import plan, run, submit
 from dsgd_bench.cli.study_input import read_study_and_machine
 from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import gpu_fit
+from dsgd_bench.study import allocation, gpu_fit
 from tests.support.paths import ROOT
 
 MEASURED = ["compute.mode=measured", "compute.device=cuda"]
@@ -154,9 +154,18 @@ def test_submit_counts_the_gpus_of_the_machine_file(
     assert ("will share 4 GPUs" in capsys.readouterr().err) == bool(options)
 
 
-def test_python_fits_only_the_default_sizes(host):
+@pytest.mark.parametrize(
+    ("changes", "expected"), [([], {2, 4}), (["study.ranks=4,8"], {4, 8})]
+)
+def test_python_fits_the_default_sizes_and_warns_of_others(
+    host, changes, expected, monkeypatch, capsys
+):
+    def stop(study, _):
+        raise InterruptedError({trial.mpi_ranks for trial in study.trials})
+
     host(4)
-    for changes, expected in ([], {2, 4}), (["study.ranks=4,8"], {4, 8}):
-        study = read_study("sweep", [*MEASURED, "algorithm.kind=sgp", *changes])
-        fitted = functions._fit_to_gpus(study, Machine())
-        assert {trial.mpi_ranks for trial in fitted.trials} == expected
+    monkeypatch.setattr(allocation, "check_launchable", stop)
+    with pytest.raises(InterruptedError) as stopped:
+        functions.run(read_study("sweep", [*MEASURED, "algorithm.kind=sgp", *changes]))
+    assert stopped.value.args == (expected,)
+    assert ("will share 4 GPUs" in capsys.readouterr().err) == bool(changes)

@@ -1,0 +1,115 @@
+"""The 16 passes that apply overrides to the tables of a study, in their order.
+
+Passes 1 to 6 precede the merge. They must know which tables and keys the study itself
+has written, and the merge overwrites these or copies an override into every table.
+
+1. Former names become current ones, the only ones that later passes know.
+2. A setting is removed if an override gives it by its other name.
+3. Ranks are removed if an override gives nodes, and vice versa.
+4. ``--algorithms`` and ``--slowdowns`` select tables, which all other overrides change.
+5. ``algorithm.kind`` selects tables, so that each kind keeps its own settings.
+6. ``slowdown.kind`` does so too.
+
+Pass 7 merges the overrides, after those that a model's options imply. The others need
+the merged tables.
+
+8. ``--add`` appends algorithms, which pass 5 would have dropped.
+9. Plug-ins and files are pinned, including the added ones. Pass 10 looks them up.
+10. An algorithm or slowdown loses the overrides that only other kinds have.
+11. Measured gradients lose the keys of their padding.
+12. A budget replaces the limits of a shipped study.
+13. A target replaces that of the study.
+14. Forms and further conditions follow the overrides. They come from passes 4 and 7.
+15. Reused searches are dropped if an override gives a searched setting.
+16. A replaced problem loses its settings. This loads a workload, so it follows pass 9.
+
+Passes 10 to 16 change different tables, so their order among each other is free.
+"""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from dsgd_bench.config import former_names, nodes, sweep
+from dsgd_bench.config.cells import conditions, reused_searches
+from dsgd_bench.config.overrides import (
+    alternatives,
+    axes,
+    budgets,
+    measured_gradients,
+    model_options,
+    replaced_settings,
+)
+from dsgd_bench.config.pinning import pin_references
+from dsgd_bench.config.shipped import is_shipped_study
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.host import environment
+from dsgd_bench.io import printing
+
+
+def apply_overrides(
+    tables: Table, changes: Sequence[str] | Mapping[str, Any], path: Path
+) -> Table:
+    """Return the pinned tables of the study at `path`, with the changes applied.
+
+    Raises
+    ------
+    ConfigError
+        If a change is malformed, or contradicts another.
+    """
+    given = former_names.convert(sweep.override({}, changes))
+    model = model_options.describe_model(tables, given)
+    for note in () if environment.launcher_rank() else model.notes:
+        printing.print_stderr(f"dsgd-bench: {note}")
+    overrides = sweep.merge(sweep.override({}, model.implied), given)
+
+    tables = former_names.convert(tables)
+    tables = former_names.without_overridden_settings(tables, overrides)
+    tables = nodes.without_replaced_size(tables, overrides)
+    tables = axes.select(tables, overrides)
+    selected = replaced_settings.with_selected_algorithms(tables, overrides)
+    tables = selected or replaced_settings.without_replaced_algorithms(
+        tables, overrides
+    )
+    if slowdowns := alternatives.select_slowdowns(tables, overrides):
+        tables = tables | {"slowdown": slowdowns if slowdowns[1:] else slowdowns[0]}
+
+    def convert(override: Table) -> Table:
+        override = axes.without_axes(former_names.convert(override))
+        if slowdowns:  # they include their overrides
+            override = {k: v for k, v in override.items() if k != "slowdown"}
+        return (
+            replaced_settings.without_algorithm_kind(override) if selected else override
+        )
+
+    tables = sweep.override(sweep.override(tables, model.implied), changes, convert)
+
+    tables = alternatives.with_added_algorithms(tables, overrides)
+    tables = pin_references(tables, path.parent)
+    tables = alternatives.without_foreign_settings(tables, overrides)
+    tables = measured_gradients.without_padding(tables, overrides)
+    shipped = is_shipped_study(path)
+    tables = budgets.without_replaced_limits(tables, overrides, shipped=shipped)
+    tables = replaced_settings.without_replaced_target(tables, overrides)
+    tables = conditions.select_by_overrides(tables, overrides)
+    tables = reused_searches.select_by_overrides(tables, overrides, path.parent)
+    _warn_of_shadowed_overrides(tables, overrides)
+    return replaced_settings.without_replaced_problem(tables, overrides)
+
+
+def _warn_of_shadowed_overrides(tables: Table, overrides: Table) -> None:
+    """Warn of an optimizer key that every algorithm sets itself, as after tuning."""
+    algorithms, changed = tables.get("algorithm"), overrides.get("optimizer")
+    if not (algorithms and isinstance(changed, dict)):
+        return
+    own = [
+        table.get("optimizer") if isinstance(table, dict) else None
+        for table in (algorithms if isinstance(algorithms, list) else [algorithms])
+    ]
+    for key, value in changed.items():
+        is_shadowed = all(isinstance(table, dict) and key in table for table in own)
+        if is_shadowed and not isinstance(value, dict):
+            printing.print_stderr(
+                f"dsgd-bench: warning: the override of optimizer.{key} has no effect, "
+                f"because every algorithm has its own: set algorithm.optimizer.{key}"
+            )

@@ -1,0 +1,149 @@
+"""Preparation of a study for the place where it runs; commands and Python share it."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from dsgd_bench.config import read_study
+from dsgd_bench.config.cells import problem_parts, throttle
+from dsgd_bench.config.standard import benchmark_targets
+from dsgd_bench.host import environment
+from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import allocation, gpu_fit, message_fit, requested_gpus
+
+Pilot = Callable[[Study, Machine], Study]
+"""A function that returns a study with its pilot's choices."""
+
+
+@dataclass(frozen=True)
+class Site:
+    """The place where a study will run.
+
+    Attributes
+    ----------
+    machine : Machine
+        The machine file's description.
+    nodes_of : str
+        Whose nodes run the study: those of the enclosing ``job`` or of this host, of a
+        new job on the ``machine``, or of a simulated ``network``.
+    rank_nodes : sequence of str
+        The node of each rank, inside an MPI job.
+    gather_gpus : callable
+        Returns the GPU of each rank, inside an MPI job; collective.
+    """
+
+    machine: Machine
+    nodes_of: Literal["job", "machine", "network"] = "job"
+    rank_nodes: Sequence[str] = ()
+    gather_gpus: Callable[[], Sequence[str]] = tuple
+
+
+def prepare_study(
+    study: Study,
+    site: Site,
+    pilot: Pilot,
+    *,
+    fits_job: bool = False,
+    fits_gpus: bool = False,
+) -> Study:
+    """Return a study with its sizes, device, pilot's choices, throttle and targets.
+
+    With `fits_job`, the sizes that exceed the enclosing job are skipped. With
+    `fits_gpus`, so are those of a shipped sweep at which ranks would share a GPU.
+    Inside an MPI job, this is collective.
+
+    Raises
+    ------
+    ConfigError
+        If the study does not suit the site, or its pilot cannot give an answer.
+    """
+    machine, is_measured = site.machine, site.nodes_of != "network"
+    if fits_job:
+        study = _skip_oversized(study, site)
+    if site.nodes_of == "job":
+        machine = requested_gpus.add_job_gpus(machine)
+
+    # The pilot runs on the study's device, for its sizes and forms.
+    if is_measured:
+        study = requested_gpus.measure_on_gpus(study, machine)
+        if fits_gpus:
+            study = _fit_to_gpus(study, site, machine)
+        if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
+            study = allocation.fit_groups(study, machine)
+    if (fitted := message_fit.fit_to_model(study)) is not study:
+        study = fitted
+        _announce(message_fit.describe_change(study))
+    if problem_parts.list_unpiloted(study):
+        study = pilot(study, machine)
+
+    # An emulated size and a throttle do not affect the pilot's choices.
+    if is_measured:
+        study = requested_gpus.use_job_gpus(study, machine)
+        study = throttle.with_throttle(study, machine, site.rank_nodes)
+    return benchmark_targets.for_machine(study, machine)
+
+
+def warn_of_shared_gpus(study: Study, site: Site) -> None:
+    """Print a warning if ranks will share GPUs; collective inside an MPI job."""
+    if gpu_fit.uses_gpus(study):
+        limit = _find_gpu_limit(study, site, site.machine)
+        if sharing := gpu_fit.describe_sharing(study, limit):
+            _announce(f"warning: {sharing}")
+
+
+def _skip_oversized(study: Study, site: Site) -> Study:
+    """Return a study without the sizes that exceed the enclosing job.
+
+    Nothing changes if all sizes fit or none does, or for a benchmark or zipped keys.
+    The checks of `allocation` then apply.
+    """
+    table = study.tables.get("study", {})
+    if "zip" in table or study.trials[0].benchmark:
+        return study
+    if "nodes" in table:
+        nodes = set(site.rank_nodes) or allocation.batch_allocation(site.machine)
+        unit, available = "node", len(nodes)
+        sizes = sorted({trial.nodes for trial in study.trials})
+    else:
+        # Unlike srun, mpiexec can start more ranks than a batch job has tasks.
+        is_srun = Path(site.machine.launcher[0]).name == "srun"
+        tasks = allocation.requested_tasks() if is_srun else ()
+        unit, available = "rank", len(site.rank_nodes) or sum(tasks)
+        sizes = sorted({trial.mpi_ranks for trial in study.trials})
+    fitting = [size for size in sizes if size <= available]
+    skipped = [str(size) for size in sizes if size > available]
+    if not (fitting and skipped):
+        return study
+    _announce(
+        f"the trials on {join_names(skipped)} {unit}s are skipped, because this job "
+        f"has only {pluralize(available, unit)}"
+    )
+    return read_study(study, {f"study.{unit}s": fitting})
+
+
+def _fit_to_gpus(study: Study, site: Site, machine: Machine) -> Study:
+    if not (gpu_fit.is_shipped_sweep(study) and gpu_fit.uses_gpus(study)):
+        return study
+    sizes, reason = gpu_fit.fit_sizes(study, _find_gpu_limit(study, site, machine))
+    if not sizes:
+        return study
+    _announce(reason)
+    return read_study(study, {"study.ranks": sizes})
+
+
+def _find_gpu_limit(
+    study: Study, site: Site, machine: Machine
+) -> gpu_fit.GpuLimit | None:
+    if site.rank_nodes:
+        return gpu_fit.find_limit_in_job(site.rank_nodes, site.gather_gpus())
+    is_new_job = site.nodes_of == "machine"
+    return gpu_fit.find_limit(study.trials[0], machine, is_new_job=is_new_job)
+
+
+def _announce(message: str) -> None:
+    if not environment.launcher_rank():
+        printing.print_stderr(f"dsgd-bench: {message}")
