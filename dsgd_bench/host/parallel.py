@@ -21,6 +21,7 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment, processes, provenance
 from dsgd_bench.host.garbage import trim_heap
+from dsgd_bench.io import printing
 
 MAX_CORES_OUTSIDE_JOB = 4
 """Cores that are used on a host that others may share, such as a login node."""
@@ -192,7 +193,7 @@ def _run_child(
             with suppress(Exception):
                 _take_tasks(tasks, queue, results)
             signal.signal(signal.SIGTERM, signal.SIG_DFL)  # no file is half-written
-            sys.stdout.flush()  # the parent ends the child once it has the results
+            printing.flush()  # the parent ends the child once it has the results
             reply.send(results)
 
 
