@@ -236,6 +236,13 @@ def test_a_new_test_file_for_the_sweep_is_in_the_quick_tier(folder):
     assert selection.is_quick_file(selection.TESTS / folder / "test_new.py")
 
 
+def test_quick_files_can_be_imported_without_the_optional_packages():
+    optional = "h5netcdf|pandas|pyarrow|scipy|sklearn|torch|xarray|yaml"
+    statement = re.compile(rf"^(import|from) ({optional})\b", re.MULTILINE)
+    files = filter(selection.is_quick_file, selection.TESTS.rglob("test_*.py"))
+    assert not [file.name for file in files if statement.search(file.read_text())]
+
+
 def test_integration_tests_leave_the_wording_of_the_answer_to_the_unit_tests():
     """They read summary.json, so that a reworded answer cannot fail only in a lane."""
     wording = re.compile(

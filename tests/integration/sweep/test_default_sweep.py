@@ -29,4 +29,4 @@ def test_the_default_sweep_has_its_estimates_and_withholds_none(
     (delays,) = (verdict for verdict in estimates if "tail" in verdict["slowdown"])
     assert delays["estimated_speedup_is_significant"]
     assert any("parameters" in verdict["case"] for verdict in estimates)
-    assert list(folder.rglob("*.svg"))
+    assert list(folder.rglob("*.png"))

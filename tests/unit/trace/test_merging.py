@@ -3,7 +3,6 @@
 import h5py
 import numpy as np
 import pytest
-import xarray
 
 from dsgd_bench import trace
 from dsgd_bench.errors import TraceError
@@ -118,6 +117,8 @@ def test_non_utf8_provenance_is_replaced(tmp_path, in_memory):
 @pytest.mark.parametrize("steps", [5, 500])  # a small trace and a compressed one
 @pytest.mark.slow
 def test_every_variable_has_dimensions_unit_and_description(tmp_path, steps):
+    import xarray  # a minimal environment runs the other tests of this file
+
     trial = Trial(
         ranks=2,
         algorithm=AlgorithmSpec("allreduce"),
