@@ -73,6 +73,25 @@ def sort_by_time(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     return sorted(summaries, key=median_seconds)
 
 
+def list_contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Return the configurations that can win."""
+    return [config for config in configs if config.can_win]
+
+
+def keep_best_forms(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Return the first configuration of each name, preferring those that can win."""
+    best: dict[str, ConfigSummary] = {}
+    for config in (*list_contenders(configs), *configs):
+        best.setdefault(config.name, config)
+    return [config for config in configs if best[config.name] is config]
+
+
+def read_final_loss(config: ConfigSummary) -> float:
+    """Return the median final loss; infinite if it is unknown."""
+    loss = config.compared.median(lambda run: run.quality.loss)
+    return loss if loss is not None and loss < inf else inf
+
+
 def leads_every_repeat(first: ConfigSummary, other: ConfigSummary) -> bool:
     """Return whether `first` led in every repeat by more than the resolution.
 

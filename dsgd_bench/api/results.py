@@ -6,13 +6,13 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.diagnosis.findings import Finding
 from dsgd_bench.analysis.selection.folder import LATEST, Viewpoint
 from dsgd_bench.api.columns import ResultTable
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import Report, read_report
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.export import records
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import StudyReport

@@ -13,6 +13,7 @@ from threadpoolctl import threadpool_limits
 
 from dsgd_bench import report
 from dsgd_bench.analysis import run_cache
+from dsgd_bench.analysis.decision import estimate
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
 from dsgd_bench.compat import formats
@@ -22,7 +23,6 @@ from dsgd_bench.host import environment, parallel
 from dsgd_bench.io import input_files, printing
 from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
-from dsgd_bench.report.answer import speedup_estimate
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import results_folder
@@ -170,8 +170,8 @@ def _plan_tasks(answer: StudyReport, plugins: set[str]) -> list[_Task]:
             continue
         planned: list[_Task] = []
         # Rivals come first, since an obstacle makes all-reduce's seeds useless.
-        for config in reversed(speedup_estimate.list_candidates(verdict.configs)):
-            stored = speedup_estimate.find_record(config)
+        for config in reversed(estimate.list_candidates(verdict.configs)):
+            stored = estimate.find_record(config)
             is_newer = stored and stored.dsgd_format > formats.SEED_RECORD.version
             if is_newer or (stored and stored.epochs):
                 continue

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.expectations.checks import check_expectations
 from dsgd_bench.analysis.expectations.findings import ExpectationResult
@@ -18,16 +19,15 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.servers import ServerLoad
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.host import placement
+from dsgd_bench.io.fom_line import FigureOfMerit
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.report import paper_claims, provenance
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.grid import Column, describe_cells, list_columns
 from dsgd_bench.report.answer.overview import Overview
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
-from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.export.metrics import PRINTED
 from dsgd_bench.report.platform import describe_platform, has_unmapped_windows
 from dsgd_bench.report.tables import env_ranking

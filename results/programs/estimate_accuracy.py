@@ -26,13 +26,13 @@ from threadpoolctl import threadpool_limits
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate, list_candidates
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TargetMetrics
 from dsgd_bench.analysis.metrics.step_time import measure_throughput_error
 from dsgd_bench.api.simulated_seeds import SEEDS_VARIABLE
 from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate, list_candidates
 from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.study.stacked import seeds as stacked_seeds
 from dsgd_bench.trace.reader import open_trace

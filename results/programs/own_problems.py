@@ -27,13 +27,13 @@ from sweep_checks import CHECKING_SEEDS, DELAYS, LARGE, name_condition
 from sweep_results import Record, write_records
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.cells import form_choice, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.pilot.baseline import search_rate
 from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.verdict import TO_TARGET
 from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.answer import (
     lead,
@@ -29,7 +30,7 @@ def build_overview(
 ) -> Overview:
     """Return the opening of the report on a study's grid and other findings."""
     verdicts = [column.verdict for column in columns]
-    trains_to_target = {result.measure for result in verdicts} == {verdict.TO_TARGET}
+    trains_to_target = {result.measure for result in verdicts} == {TO_TARGET}
     if trains_to_target or len(columns) > 1:
         overview = replace(
             _build_answer(columns),

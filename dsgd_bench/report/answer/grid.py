@@ -7,6 +7,8 @@ from typing import Any
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.display_names import (
     NO_SLOWDOWN,
     name_further_conditions,
@@ -19,8 +21,6 @@ from dsgd_bench.analysis.ties import Closeness
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.config.cells.conditions import LARGE_MESSAGES_NAME
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.export.metrics import PRINTED
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.slowdowns.kinds import kind_of

@@ -5,6 +5,8 @@ from itertools import combinations
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate, WithheldEstimate
+from dsgd_bench.analysis.decision.verdict import TO_TARGET, Certainty, Verdict
 from dsgd_bench.analysis.leader import Lead
 from dsgd_bench.analysis.ties import Closeness
 from dsgd_bench.analysis.winners import median_seconds
@@ -15,13 +17,7 @@ from dsgd_bench.report.answer.grid import (
     describe_outcome,
     list_estimates,
 )
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate, WithheldEstimate
-from dsgd_bench.report.answer.verdict import (
-    TO_TARGET,
-    Certainty,
-    Verdict,
-    no_winner_reason,
-)
+from dsgd_bench.report.answer.verdict import no_winner_reason
 from dsgd_bench.report.tables.numbers import (
     format_duration,
     format_number,
@@ -215,7 +211,7 @@ def _describe_negative_scaling(columns: Sequence[Column]) -> str:
 def describe_verdict(verdict: Verdict, *, is_first: bool = True) -> str:
     """Return the winner, its speedup and the statistical evidence."""
     if verdict.winner is None:
-        reason = no_winner_reason(verdict.configs, for_readers=True)
+        reason = no_winner_reason(verdict, for_readers=True)
         result = reason[0].lower() + reason[1:].removesuffix(".")
     else:
         result = _describe_result(verdict.winner, verdict, is_first=is_first)

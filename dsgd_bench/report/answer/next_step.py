@@ -6,12 +6,12 @@ from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
 from dsgd_bench.analysis.leader import count_required_runs
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
 from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate
 from dsgd_bench.report.answer.verdict import describe_interruption
 
 TARGET_MARGIN = 1.05

@@ -5,13 +5,13 @@ from math import inf
 
 from dsgd_bench.analysis import labels, stand_in
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_kind
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.lead import join_algorithms
 from dsgd_bench.report.answer.main_table import find_plain
-from dsgd_bench.report.answer.speedup_estimate import SpeedupEstimate
 from dsgd_bench.report.answer.verdict_reason import (
     MIN_RATIO,
     Cause,

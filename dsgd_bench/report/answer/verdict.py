@@ -1,323 +1,59 @@
-"""The verdict of each condition of a study: winner, margin, certainty and reason.
+"""The verdicts of a study in words, with the labels that programs see."""
 
-A condition is one case under one slowdown. The checks against the papers' expectations
-are in `verdicts`.
-"""
-
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field, replace
-from enum import StrEnum
+from collections.abc import Sequence
+from dataclasses import replace
 from math import inf
+from typing import Any
 
-from dsgd_bench.analysis.baseline_forms import list_missing_forms
-from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.analysis.confirmation import (
-    NEW_SEEDS,
-    Confirmation,
-    find_confirmations,
-    find_standing,
-)
-from dsgd_bench.analysis.display_names import NO_SLOWDOWN
-from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup, split_speedup
-from dsgd_bench.analysis.legacy_runs import has_legacy
-from dsgd_bench.analysis.metrics.disturbance import DISTURBED
-from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.analysis.ties import Closeness, Tie, find_closeness
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.confirmation import Confirmation
+from dsgd_bench.analysis.decision.doubts import Doubt, NoWinner
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.decision.verdict import TO_TARGET, Certainty, Verdict
+from dsgd_bench.analysis.leader import Lead, paired_speedup
 from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
-from dsgd_bench.analysis.winners import median_of_pair, median_seconds
-from dsgd_bench.report.answer.speedup_estimate import (
-    SpeedupEstimate,
-    WithheldEstimate,
-    describe_estimate,
-    estimate_speedup,
-)
-from dsgd_bench.report.answer.unresolved import UnresolvedRival, find_unresolved
+from dsgd_bench.analysis.winners import list_contenders, median_seconds, read_final_loss
 from dsgd_bench.report.answer.verdict_reason import explain_difference
 from dsgd_bench.report.conditions import describe_configs, name_condition
-from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_range
 from dsgd_bench.report.tables.results import PAIRED_NOTE, pairing_matters
-from dsgd_bench.report.warnings.disturbance import ranking_caveat
 from dsgd_bench.report.warnings.jobs import describe_slower_hosts
-from dsgd_bench.report.warnings.probes import ProbeFaults, may_have_faster_form
 from dsgd_bench.report.warnings.short_runs import short_run_caveat
-from dsgd_bench.trace.command_record import StoredConfirmations
 
 NO_COMMUNICATION = "no-communication"
 """Kind of the warning that the control does about as well as the winner."""
 
-MAX_CONTROL_RATIO = 1.5
-"""Largest ratio of the control's time to the winner's that causes the warning."""
-
 MAX_NAMES = 3
 """Number of names that a sentence lists before it counts the rest."""
 
-TO_TARGET, PER_EPOCH = "time to target", "time per epoch"
-
 NO_WINNER = ", so there is no winner"
 DO_NOT_RELY = "Do not rely on this"
-FAULTY_PROBES = "faulty probes chose the form of {}"
 INITIAL_PHASE = "its warm-up or first period"
 
 
-class Certainty(StrEnum):
-    """Strength of the evidence that the winner is faster than all other algorithms."""
-
-    SIGNIFICANT = "significant"
-    INCONCLUSIVE = "inconclusive"
-    SINGLE_RUN = "single run"
-    TIE = "tie"
-    UNOPPOSED = "unopposed"
-    NO_WINNER = "no winner"
-
-
-@dataclass(frozen=True)
-class Verdict:
-    """The result of one condition.
-
-    Attributes
-    ----------
-    condition : str
-        Label of the case and slowdown; empty if the study has only one condition and
-        no slowdown.
-    configs : tuple of ConfigSummary
-        All configurations of the condition, the control included, best first.
-    sentence : str
-        The result in one sentence of plain text.
-    winner : ConfigSummary or None
-        The fastest configuration that `can_win`. None if there is no ranking:
-        the target is missed or met at the start, all trials failed, or they ran on
-        unlike hardware.
-    certainty : Certainty
-        Whether the lead over all other algorithms is statistically significant.
-    tied : tuple of ConfigSummary
-        The `rows` that are measured to be as fast as the winner; see `analysis.ties`.
-    doubts : tuple of str
-        Reasons not to rely on the result, worded alike for all conditions.
-    tie : Tie or None
-        For programs of 0.9.0; None unless a row is `tied`.
-    close : tuple of ConfigSummary
-        The other `rows` whose order with the winner is not decided.
-    closeness : Closeness or None
-        The reason for the first row that is `close`; all-reduce has priority.
-    lead : Lead or None
-        The margin that the answer states: over the best all-reduce if that lost, or
-        else over a sole winner's runner-up. None if the true rival may lack a time.
-    undecided : tuple of ConfigSummary
-        The rows `behind` over which the lead is not significant.
-    close_lead : Lead or None
-        The lead over the best all-reduce, if that is `close`.
-    has_confirmation : bool
-        Whether the lead over all-reduce is that of new seeds.
-    confirmations : tuple of Confirmation
-        The condition's confirmations, complete or not, with the latest one last.
-    estimate : SpeedupEstimate, WithheldEstimate or None
-        The result of simulated seeds, if they are stored and the verdict
-        `needs_estimate`. All other attributes are measured.
-    """
-
-    condition: str
-    configs: tuple[ConfigSummary, ...]
-    sentence: str
-    winner: ConfigSummary | None = None
-    certainty: Certainty = Certainty.NO_WINNER
-    tied: tuple[ConfigSummary, ...] = ()
-    doubts: tuple[str, ...] = ()
-    tie: Tie | None = field(default=None, kw_only=True)
-    close: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
-    closeness: Closeness | None = field(default=None, kw_only=True)
-    close_lead: Lead | None = field(default=None, kw_only=True)
-    has_confirmation: bool = field(default=False, kw_only=True)
-    confirmations: tuple[Confirmation, ...] = field(default=(), kw_only=True)
-    estimate: SpeedupEstimate | WithheldEstimate | None = field(
-        default=None, kw_only=True
-    )
-    lead: Lead | None = field(default=None, kw_only=True)
-    undecided: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
-
-    @property
-    def rows(self) -> list[ConfigSummary]:
-        """The best form of each algorithm, the control included, best first."""
-        return _keep_best_forms(self.configs)
-
-    @property
-    def leaders(self) -> list[ConfigSummary]:
-        """The winner and the rows that tie with it or are too close to decide."""
-        return [self.winner, *self.tied, *self.close] if self.winner else []
-
-    @property
-    def has_best_all_reduce(self) -> bool:
-        """Whether all-reduce ran in all forms that suit the condition."""
-        return not list_missing_forms(self.configs)
-
-    @property
-    def needs_estimate(self) -> bool:
-        """Whether the runs are sound, but too few to outrank simulated seeds."""
-        if self.winner is None or self.doubts:
-            return False
-        is_confirmed = any(x.is_complete for x in self.confirmations)
-        return not is_confirmed and len(self.winner.compared.rows) < NEW_SEEDS
-
-    @property
-    def unconfirmed(self) -> ConfigSummary | None:
-        """The leader of the first seeds, if the new ones left it no clear lead."""
-        for confirmation in reversed(self.confirmations if self.winner else ()):
-            if not confirmation.is_complete:
-                continue
-            if confirmation.leader is self.winner:
-                return None if self.beats_all_reduce else confirmation.leader
-            return None if confirmation.has_held else confirmation.leader
-        return None
-
-    @property
-    def interrupted(self) -> Confirmation | None:
-        """A confirmation that lacks some of its trials."""
-        return next((x for x in self.confirmations if not x.is_complete), None)
-
-    @property
-    def overtaken(self) -> Confirmation | None:
-        """A significant confirmation whose pair later runs have displaced."""
-        standing = find_standing(self.configs, self.confirmations)
-        for confirmation in reversed(self.confirmations):
-            is_significant = confirmation.is_complete and confirmation.lead.significant
-            if is_significant and not (standing or self.doubts):
-                return confirmation
-        return None
-
-    @property
-    def factors(self) -> tuple[float, float] | None:
-        """The winner's relative throughput and samples in `lead` or `close_lead`."""
-        lead = self.lead or self.close_lead
-        return split_speedup(self.winner, lead) if self.winner and lead else None
-
-    @property
-    def beats_all_reduce(self) -> bool:
-        """Whether the `lead` is over the best all-reduce."""
-        is_among_leaders = any(config.trial.is_all_reduce for config in self.leaders)
-        return bool(
-            self.lead and self.lead.over.trial.is_all_reduce and not is_among_leaders
-        )
-
-    @property
-    def behind(self) -> list[ConfigSummary]:
-        """The ranked configurations that the winner beat, best first."""
-        ranked = _contenders(self.rows)[1:] if self.winner else []
-        leaders = set(map(id, self.leaders))
-        return [row for row in ranked if row.has_result and id(row) not in leaders]
-
-    @property
-    def runner_up_lost(self) -> bool:
-        """Whether the winner has rivals, and none of them is among the `leaders`."""
-        return bool(self.behind) and len(self.leaders) == 1
-
-    @property
-    def measure(self) -> str:
-        """The ranked quantity: "time to target" or "time per epoch"."""
-        return TO_TARGET if _has_target(self.configs[0]) else PER_EPOCH
-
-    @property
-    def seconds(self) -> float | None:
-        """The winner's median `measure`."""
-        return None if self.winner is None else median_seconds(self.winner)
-
-    @property
-    def tuned(self) -> bool:
-        """Whether a search chose the settings of every ranked algorithm."""
-        contenders = _contenders(self.configs) or self.configs
-        return bool(contenders) and all(config.group.tuning for config in contenders)
-
-    @property
-    def text(self) -> str:
-        """The sentence, preceded by its condition."""
-        return f"{self.condition}: {self.sentence}" if self.condition else self.sentence
-
-    @property
-    def competitive_control(self) -> ConfigSummary | None:
-        """The control, if its time to target is within `MAX_CONTROL_RATIO`."""
-        controls = [config for config in self.configs if config.is_control]
-        others = [config for config in self.configs if not config.is_control]
-        if not controls or not any(config.has_result for config in others):
-            return None
-        if self.measure != TO_TARGET:
-            return None
-        time = median_seconds(controls[0])
-        close = 0.0 < time < inf and time <= MAX_CONTROL_RATIO * median_seconds(
-            others[0]
-        )
-        return controls[0] if close else None
-
-    def record(self) -> dict[str, object]:
-        """Return the verdict as JSON values."""
-        first, lead = next(iter(self.configs), None), self.lead
-        throughput, samples = self.factors or (None, None)
-        return {
-            "case": first.case if first else "",
-            "slowdown": first.trial.slowdown if first else "",
-            "measure": self.measure,
-            "winner": self.winner.algorithm if self.winner else None,
-            "seconds": self.seconds,
-            "certainty": self.certainty.value,
-            "tied": [config.algorithm for config in self.tied],
-            "tuned": self.tuned,
-            "control_is_competitive": self.competitive_control is not None,
-            "sentence": self.sentence,
-            "rival": lead.over.algorithm if lead else None,
-            "speedup": lead.speedup if lead else None,
-            "speedup_interval": lead.interval if lead else None,
-            "speedup_is_significant": bool(lead and lead.significant),
-            "doubts": list(self.doubts),
-            "not_decided": [config.algorithm for config in self.close],
-            "throughput_ratio": throughput,
-            "sample_ratio": samples,
-            "confirmations": [x.record() for x in self.confirmations],
-            **describe_estimate(self.estimate),
-        }
-
-    def list_figures(self, prefix: str = "") -> list[FigureOfMerit]:  # noqa: ARG002 (for subclasses)
-        """Return the verdict's FOM lines, if any; `prefix` begins their labels."""
-        return []
-
-    def __repr__(self) -> str:
-        return f"<Verdict: {self.text}>"
+NO_WINNER_CAUSES = {
+    NoWinner.UNSTABLE: "Every algorithm that reaches the target also diverges",
+    NoWinner.ONLY_CONTROL: "Only the control ran",
+    NoWinner.UNEXERCISED: f"Every algorithm was still in {INITIAL_PHASE}",
+    NoWinner.FAILED: "Every algorithm has failed trials",
+    NoWinner.UNREADABLE: "Every algorithm has unreadable trials",
+    NoWinner.UNLIKE_JOBS: UNLIKE_JOBS.capitalize(),
+    NoWinner.MET_AT_START: "The initial model already meets the target",
+    NoWinner.UNTIMED: "Every algorithm has failed or diverged runs",
+}
 
 
-def decide(
-    configs: Sequence[ConfigSummary],
-    invalid: Collection[str] = (),
-    absent: Sequence[TrialInfo] = (),
-    *,
-    probe_faults: ProbeFaults | None = None,
-    stored: StoredConfirmations | None = None,
-    revised: Sequence[ConfigSummary] = (),
-) -> list[Verdict]:
-    """Return one verdict per condition of a study, in the order of its table.
-
-    `invalid` has the ids of the trials that fail verification, and `absent` the
-    requested trials without a result. `stored` has the folder's confirmations, and
-    `revised` the results that other settings of their algorithm have replaced.
-    """
-    conditions = split_by_condition(configs)
-    any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
+def decide(*arguments: Any, **options: Any) -> list[Verdict]:
+    """Return the verdicts of `decide_conditions`, with their sentences and doubts."""
     verdicts = []
-    for (case, slowdown), members in conditions.items():
-        label = NO_SLOWDOWN if slowdown == "none" else slowdown
-        condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
-        confirmations = find_confirmations(members, stored) if stored else []
-        ranking, confirmed = _rank(members, find_standing(members, confirmations))
-        unresolved = find_unresolved(ranking, absent, revised)
-        doubts = _find_doubts(ranking, invalid, unresolved, probe_faults or {})
-        verdict = _decide_condition(
-            condition, ranking, unresolved, confirmed, is_doubted=bool(doubts)
-        )
-        caveats = [f"{DO_NOT_RELY}: {details}." for details in doubts.values()]
-        verdict = replace(verdict, confirmations=tuple(confirmations))
+    for verdict in decide_conditions(*arguments, **options):
+        causes = verdict.doubt_causes
+        sentences = [_write_sentence(verdict)]
+        sentences += [f"{DO_NOT_RELY}: {_describe_doubt(doubt)}." for doubt in causes]
         if cut := verdict.interrupted:
-            caveats.append(describe_interruption([cut]))
-        sentence = " ".join([verdict.sentence, *caveats])
-        verdict = replace(verdict, sentence=sentence, doubts=tuple(doubts))
-        if verdict.needs_estimate:
-            verdict = replace(verdict, estimate=estimate_speedup(ranking))
-        verdicts.append(verdict)
+            sentences.append(describe_interruption([cut]))
+        doubts = tuple(map(_word_doubt, causes))
+        verdicts.append(replace(verdict, sentence=" ".join(sentences), doubts=doubts))
     return verdicts
 
 
@@ -328,59 +64,6 @@ def describe_interruption(confirmations: Sequence[Confirmation]) -> str:
         f"The confirmation of {names} is incomplete. Unless its job is queued or"
         " running, run again with --confirm"
     )
-
-
-def _rank(
-    configs: Sequence[ConfigSummary], confirmation: Confirmation | None
-) -> tuple[tuple[ConfigSummary, ...], Lead | None]:
-    """Return a condition's rows, best first, and any lead that new seeds have tested.
-
-    The seeds that all rows share give the order. A standing `confirmation` keeps its
-    leader first, and its baseline ahead of the other forms of all-reduce.
-    """
-    ranking = sorted(configs, key=_rank_key)
-    if confirmation:
-        baseline = confirmation.baseline
-        place = next(i for i, row in enumerate(ranking) if row.trial.is_all_reduce)
-        if baseline.can_win and median_seconds(baseline) < inf:
-            ranking[place:] = _put_first(baseline, ranking[place:])
-        if confirmation.has_held:
-            ranking = _put_first(confirmation.leader, ranking)
-    if not (confirmation and confirmation.has_held):
-        ranking = _apply_further_seeds(ranking)
-    if confirmation is None or _contenders(ranking)[0] is not confirmation.leader:
-        return tuple(ranking), None
-    lead = confirmation.lead
-    if confirmation.has_later_repeats:  # the test of all runs may then know more
-        forms = len(_contenders(configs))
-        of_all_runs = measure_lead(confirmation.leader, confirmation.baseline, forms)
-        if of_all_runs.significant or not lead.significant:
-            return tuple(ranking), None
-    return tuple(ranking), lead
-
-
-def _apply_further_seeds(ranking: list[ConfigSummary]) -> list[ConfigSummary]:
-    """Let a row take the first place on seeds that only these two rows share.
-
-    The runner-up must be faster on them, and any other row significantly so.
-    """
-    rows = _contenders(_keep_best_forms(ranking))
-    for rival in rows[1:]:
-        first = rows[0]
-        has_further_seeds = first.shared and rival.shared
-        if not (has_further_seeds and median_seconds(rival) < inf):
-            continue
-        seconds, rival_seconds = median_of_pair(first, rival)
-        is_clear = rival is rows[1] or measure_lead(rival, first, len(rows)).significant
-        if rival_seconds < seconds and is_clear:
-            return _put_first(rival, ranking)
-    return ranking
-
-
-def _put_first(
-    first: ConfigSummary, configs: Sequence[ConfigSummary]
-) -> list[ConfigSummary]:
-    return [first, *(config for config in configs if config is not first)]
 
 
 def list_beaten_trials(verdicts: Sequence[Verdict]) -> set[str]:
@@ -437,18 +120,18 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
 
 def describe_short_runs(verdicts: Sequence[Verdict]) -> str:
     """Return the caveat that the runs are too short for long training, or ``""``."""
-    return short_run_caveat([_contenders(v.configs) for v in _list_races(verdicts)])
+    return short_run_caveat([list_contenders(v.configs) for v in _list_races(verdicts)])
 
 
 def _list_races(verdicts: Sequence[Verdict]) -> list[Verdict]:
     """Return the verdicts that rank several algorithms by their time to a target."""
     decided = [v for v in verdicts if v.winner and v.measure == TO_TARGET]
-    return [v for v in decided if len(_contenders(v.configs)) > 1]
+    return [v for v in decided if len(list_contenders(v.configs)) > 1]
 
 
 def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
     """Return a sentence on whether the rankings are tuned, and with which effort."""
-    searches = [c.group.tuning for v in verdicts for c in _contenders(v.configs)]
+    searches = [c.group.tuning for v in verdicts for c in list_contenders(v.configs)]
     trials = sorted({search.trials for search in searches if search})
     if not trials:
         shared = all(len(_learning_rates(v.configs)) == 1 for v in verdicts)
@@ -457,11 +140,11 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
             if shared
             else "only the study's learning rates were tried"
         )
-        if all(c.has_pilot_rate for v in verdicts for c in _contenders(v.configs)):
+        if all(c.has_pilot_rate for v in verdicts for c in list_contenders(v.configs)):
             tried = "the learning rates come from a pilot"
         return f"The ranking is untuned: {tried} (see dsgd-bench tune)."
     if not all(searches):
-        configs = [config for v in verdicts for config in _contenders(v.configs)]
+        configs = [config for v in verdicts for config in list_contenders(v.configs)]
         untuned = [config for config in configs if not config.group.tuning]
         return (
             "The ranking is only partly tuned (see dsgd-bench tune). Untuned, and"
@@ -482,99 +165,17 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
     )
 
 
-def _decide_condition(
-    condition: str,
-    configs: tuple[ConfigSummary, ...],
-    unresolved: Sequence[UnresolvedRival],
-    confirmed: Lead | None,
-    *,
-    is_doubted: bool,
-) -> Verdict:
-    """Return the verdict of one condition, given its sorted configurations."""
-    forms = [config for config in _contenders(configs) if config.has_result]
-    if no_winner := no_winner_reason(configs):
-        return Verdict(condition, configs, no_winner)
-    winner, *rivals = _keep_best_forms(forms)
-    if not rivals:
+def _write_sentence(verdict: Verdict) -> str:
+    winner = verdict.winner
+    if winner is None:
+        return no_winner_reason(verdict)
+    if verdict.certainty is Certainty.UNOPPOSED:
         predicate = "reaches the target in" if _has_target(winner) else "takes"
         unit = "" if _has_target(winner) else " per epoch"
-        sentence = (
+        return (
             f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no"
-            f" other algorithm to compare{_describe_unexercised(configs)}."
+            f" other algorithm to compare{_describe_unexercised(verdict.configs)}."
         )
-        return Verdict(condition, configs, sentence, winner, Certainty.UNOPPOSED)
-
-    tied: list[ConfigSummary] = []
-    close: list[tuple[Lead, Closeness]] = []
-    leads: list[Lead] = []
-    for rival in rivals:
-        lead = _test_row(winner, rival, forms, confirmed)
-        closeness = find_closeness(winner, lead)
-        if confirmed and rival.trial.is_all_reduce and rival is not confirmed.over:
-            closeness = None  # the baseline, which is better on average, stands for it
-        if closeness is Closeness.EQUAL:
-            tied.append(rival)
-        elif closeness:
-            close.append((lead, closeness))
-        else:
-            leads.append(replace(lead, significant=lead.significant and not is_doubted))
-    undecided = tuple(lead.over for lead in leads if not lead.significant)
-
-    certainty = Certainty.INCONCLUSIVE if undecided or close else Certainty.SIGNIFICANT
-    if tied:
-        certainty = Certainty.TIE
-    elif all(len(config.group.rows) == 1 for config in forms):
-        certainty = Certainty.SINGLE_RUN
-    verdict = Verdict(
-        condition,
-        configs,
-        "",
-        winner,
-        certainty,
-        tuple(tied),
-        tie=Tie.SEARCH if tied else None,
-        close=tuple(lead.over for lead, _ in close),
-        undecided=undecided,
-        has_confirmation=confirmed is not None,
-    )
-    if close:
-        lead, closeness = max(close, key=lambda item: item[0].over.trial.is_all_reduce)
-        baselines = [row for row in verdict.leaders if row.trial.is_all_reduce]
-        close_lead = lead if baselines and baselines[0] is lead.over else None
-        verdict = replace(verdict, closeness=closeness, close_lead=close_lead)
-    verdict = replace(verdict, lead=_choose_lead(verdict.leaders, leads, unresolved))
-    return replace(verdict, sentence=_write_sentence(winner, verdict))
-
-
-def _test_row(
-    winner: ConfigSummary,
-    rival: ConfigSummary,
-    forms: Sequence[ConfigSummary],
-    confirmed: Lead | None,
-) -> Lead:
-    """Return the lead over a row, which is significant only if it is over all forms."""
-    if confirmed and confirmed.over is rival:
-        return confirmed
-    namesakes = [form for form in forms if form.name == rival.name]
-    leads = [measure_lead(winner, form, len(forms)) for form in namesakes]
-    return replace(leads[0], significant=all(lead.significant for lead in leads))
-
-
-def _choose_lead(
-    leaders: Sequence[ConfigSummary],
-    leads: Sequence[Lead],
-    unresolved: Sequence[UnresolvedRival],
-) -> Lead | None:
-    """Return the `Verdict.lead` among the leads over the rows behind."""
-    over_all_reduce = [lead for lead in leads if lead.over.trial.is_all_reduce]
-    if over_all_reduce and not any(config.trial.is_all_reduce for config in leaders):
-        is_known = not any(rival.is_all_reduce for rival in unresolved)
-        return over_all_reduce[0] if is_known else None
-    return leads[0] if len(leaders) == 1 and not unresolved else None
-
-
-def _write_sentence(winner: ConfigSummary, verdict: Verdict) -> str:
-    """Return a verdict with rivals in words, with the labels that programs see."""
     sentence, reason = _describe_lead(winner, verdict.tied), ""
     if verdict.lead:
         rival, runner_up = verdict.lead.over, verdict.behind[0]
@@ -601,45 +202,24 @@ def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
     )
 
 
-def no_winner_reason(
-    configs: Sequence[ConfigSummary], *, for_readers: bool = False
-) -> str:
-    """Return the reason why a condition has no winner, or ``""`` if it has one."""
-    contenders = _contenders(configs)
-    unstable = [
-        config for config in configs if config.is_unstable and not config.is_control
-    ]
-    if unstable and all(median_seconds(config) == inf for config in contenders):
-        return f"Every algorithm that reaches the target also diverges{NO_WINNER}."
-    if not contenders:
-        has_only_control = all(config.is_control for config in configs)
-        reason = f"Every algorithm was still in {INITIAL_PHASE}"
-        return f"{'Only the control ran' if has_only_control else reason}{NO_WINNER}."
-    if not any(config.has_result for config in contenders):
-        statuses = {run.status for config in contenders for run in config.group.rows}
-        kind = "failed" if "crashed" in statuses else "unreadable"
-        return f"Every algorithm has {kind} trials{NO_WINNER}."
-    runs = [run for config in contenders for run in config.group.rows]
-    if len(contenders) > 1 and (slower := find_slower_jobs(runs)):
-        return (
-            f"{UNLIKE_JOBS.capitalize()}{NO_WINNER}: {describe_slower_hosts(slower)}."
-        )
-    best = contenders[0]
-    if median_seconds(best) == 0.0 and _has_target(best):
-        return (
-            f"The initial model already meets the target{NO_WINNER}; set a tighter"
-            " target."
-        )
-    name = best.name if for_readers else best.algorithm
-    return _describe_miss(configs, name) if median_seconds(best) == inf else ""
+def no_winner_reason(verdict: Verdict, *, for_readers: bool = False) -> str:
+    """Return the sentence of a condition that has no winner."""
+    contenders, ending = list_contenders(verdict.configs), ""
+    if verdict.no_winner not in NO_WINNER_CAUSES:
+        name = contenders[0].name if for_readers else contenders[0].algorithm
+        return _describe_miss(verdict.configs, name)
+    if verdict.no_winner is NoWinner.UNLIKE_JOBS:
+        runs = [run for config in contenders for run in config.group.rows]
+        ending = f": {describe_slower_hosts(find_slower_jobs(runs))}"
+    elif verdict.no_winner is NoWinner.MET_AT_START:
+        ending = "; set a tighter target"
+    return f"{NO_WINNER_CAUSES[verdict.no_winner]}{NO_WINNER}{ending}."
 
 
 def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
     """Return the sentence for a condition in which no contender has a finite median."""
-    contenders = _contenders(configs)
+    contenders = list_contenders(configs)
     best = contenders[0]
-    if not _has_target(best):
-        return f"Every algorithm has failed or diverged runs{NO_WINNER}."
     subject = "No algorithm"
     if any(config.unfinished_phase and config.group.reached for config in configs):
         subject = f"No algorithm past {INITIAL_PHASE}"
@@ -654,7 +234,7 @@ def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
             f"{subject} reaches the target in most runs{NO_WINNER};"
             f" {best_name} does in {reached} of {len(best.group.rows)}."
         )
-    loss = _final_loss(best)
+    loss = read_final_loss(best)
     closest = f"; {best_name} ends with the lowest loss, {format_number(loss)}"
     return (
         f"{subject} reaches the target{NO_WINNER}"
@@ -739,67 +319,18 @@ def _describe_evidence(verdict: Verdict) -> str:
     )
 
 
-def _find_doubts(
-    configs: Sequence[ConfigSummary],
-    invalid: Collection[str],
-    unresolved: Sequence[UnresolvedRival],
-    probe_faults: ProbeFaults,
-) -> dict[str, str]:
-    """Return the `Verdict.doubts` of a condition, each with its details."""
-    doubts, no_winner = {}, no_winner_reason(configs)
-    ranked = [config for config in _contenders(configs) if config.has_result]
-    if ranked and not no_winner.startswith(UNLIKE_JOBS.capitalize()):
-        rivals = (
-            ranked if no_winner else [x for x in ranked if x.name != ranked[0].name]
-        )
-        if details := ranking_caveat(rivals, median_seconds(ranked[0])):
-            doubts[DISTURBED] = details
-
-    names: dict[str, list[str]] = {}
-    for config in configs:
-        if any(run.trial.id in invalid for run in config.group.rows):
-            names.setdefault("runs of {} fail verification", []).append(config.name)
-    for config in () if no_winner else ranked[1:]:
-        is_rival = config.name != ranked[0].name
-        if is_rival and may_have_faster_form(
-            config, probe_faults, median_seconds(ranked[0])
-        ):
-            names.setdefault(FAULTY_PROBES, []).append(config.name)
-    for rival in () if no_winner else unresolved:
-        names.setdefault(rival.reason, []).append(rival.name)
-    reasons = [
-        reason.format(_list_names([*dict.fromkeys(listed)]))
-        for reason, listed in names.items()
-    ]
-    if not no_winner and has_legacy([run for x in configs for run in x.group.rows]):
-        reasons.append("the times use the legacy definition, which is biased")
-    return doubts | {reason: reason for reason in reasons}
+def _word_doubt(doubt: Doubt) -> str:
+    return doubt.kind.value.format(_list_names(doubt.names))
 
 
-def _keep_best_forms(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Return the first configuration of each name, preferring those that can win."""
-    best: dict[str, ConfigSummary] = {}
-    for config in (*_contenders(configs), *configs):
-        best.setdefault(config.name, config)
-    return [config for config in configs if best[config.name] is config]
-
-
-def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
-    """Sort by time; without one, by the share of runs at the target, then by loss."""
-    time = median_seconds(config)
-    if time < inf:
-        return time, config.is_control, 0.0, 0.0
-    share = config.compared.reached / len(config.compared.rows)
-    return inf, not config.has_result, -share, _final_loss(config)
-
-
-def _final_loss(config: ConfigSummary) -> float:
-    loss = config.compared.median(lambda run: run.quality.loss)
-    return loss if loss is not None and loss < inf else inf
-
-
-def _contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    return [config for config in configs if config.can_win]
+def _describe_doubt(doubt: Doubt) -> str:
+    """Return a doubt with the details of any disturbance."""
+    if doubt.disturbance is None:
+        return _word_doubt(doubt)
+    return (
+        f"a rank of {doubt.names[0]} {doubt.disturbance}, which could change the"
+        " ranking"
+    )
 
 
 def _has_target(config: ConfigSummary) -> bool:
@@ -807,7 +338,9 @@ def _has_target(config: ConfigSummary) -> bool:
 
 
 def _learning_rates(configs: Sequence[ConfigSummary]) -> set[object]:
-    return {config.trial.factors.get("optimizer.lr") for config in _contenders(configs)}
+    return {
+        config.trial.factors.get("optimizer.lr") for config in list_contenders(configs)
+    }
 
 
 def _list_names(names: Sequence[str], separator: str = ", ") -> str:
@@ -816,4 +349,4 @@ def _list_names(names: Sequence[str], separator: str = ", ") -> str:
         names = [f'"{name}"' if "," in name else name for name in names]
     if len(names) > MAX_NAMES:
         names = [*names[: MAX_NAMES - 1], f"{len(names) - MAX_NAMES + 1} more"]
-    return " and ".join(filter(None, (separator.join(names[:-1]), names[-1])))
+    return " and ".join(filter(None, (separator.join(names[:-1]), *names[-1:])))

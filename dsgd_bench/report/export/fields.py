@@ -15,11 +15,3 @@ class FieldHeading(NamedTuple):
 
 Record = dict[FieldHeading, Any]
 """One table row, usually a configuration or a run; missing numbers are None."""
-
-
-class FigureOfMerit(NamedTuple):
-    """The content of one FOM line."""
-
-    name: str
-    value: float
-    unit: str

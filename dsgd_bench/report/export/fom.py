@@ -15,10 +15,9 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import former_settings, naming
 from dsgd_bench.io.escape import token
-from dsgd_bench.io.fom_line import format_fom
+from dsgd_bench.io.fom_line import FigureOfMerit, format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import former_names
-from dsgd_bench.report.export.fields import FigureOfMerit
 from dsgd_bench.report.export.former_rows import list_released_subsets
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,

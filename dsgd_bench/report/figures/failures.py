@@ -12,10 +12,10 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS
 from dsgd_bench.analysis.winners import median_of_all_runs
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import style

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.metrics.goodput import PARTS
 from dsgd_bench.analysis.metrics.run_record import failure_count
-from dsgd_bench.report.answer.verdict import Verdict
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.table import (
     ReportColumn,

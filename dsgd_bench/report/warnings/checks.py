@@ -19,6 +19,7 @@ from dsgd_bench.analysis.aggregation import group_runs, missed_target
 from dsgd_bench.analysis.algorithm_facts import StoredAlgorithm
 from dsgd_bench.analysis.baseline_forms import WITHOUT_STRAGGLER, list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.decision.verdict import MAX_CONTROL_RATIO, TO_TARGET, Verdict
 from dsgd_bench.analysis.diagnosis.findings import Fault
 from dsgd_bench.analysis.diagnosis.rings import select_hosts
 from dsgd_bench.analysis.display_names import name_kind, name_label, name_slowdown
@@ -128,7 +129,7 @@ class WarningContext:
 
     configs: Sequence[ConfigSummary]
     collected: CollectedTrials
-    verdicts: Sequence[verdict.Verdict] = ()
+    verdicts: Sequence[Verdict] = ()
 
     @property
     def rows(self) -> list[RunMetrics]:
@@ -352,17 +353,17 @@ def check_no_traffic(context: WarningContext) -> Iterator[str]:
     names = [
         config.name
         for result in context.verdicts
-        if result.winner and result.measure == verdict.TO_TARGET
+        if result.winner and result.measure == TO_TARGET
         for config in result.configs
         if _sent_nothing(config)
         and median_seconds(config)
-        <= verdict.MAX_CONTROL_RATIO * median_seconds(result.winner)
+        <= MAX_CONTROL_RATIO * median_seconds(result.winner)
         < inf
     ]
     for name in dict.fromkeys(names):
         yield (
             f"The workers of {name} never communicate during training, yet they reach"
-            f" the target within {verdict.MAX_CONTROL_RATIO:g} times the best time,"
+            f" the target within {MAX_CONTROL_RATIO:g} times the best time,"
             " with their local models or one final average. This workload does not need"
             " communication; set a tighter target or use a harder problem."
         )

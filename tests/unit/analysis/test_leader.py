@@ -2,7 +2,8 @@
 
 import pytest
 
-from dsgd_bench.report.answer.verdict import Certainty, decide
+from dsgd_bench.analysis.decision.verdict import Certainty
+from dsgd_bench.report.answer.verdict import decide
 from tests.support.runs.timed_runs import summarize_runs, timed_runs
 
 

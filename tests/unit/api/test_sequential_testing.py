@@ -12,6 +12,7 @@ from msgspec import structs
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.api import sequential_testing
 from dsgd_bench.api.sequential_testing import (
@@ -20,7 +21,7 @@ from dsgd_bench.api.sequential_testing import (
     run_until_significant,
 )
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.report.answer.verdict import Certainty, decide
+from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.outcomes import StudyOutcome

@@ -8,6 +8,7 @@ from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.config import read_study
 from dsgd_bench.report import Report
@@ -15,7 +16,7 @@ from dsgd_bench.report.answer import brief
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.answer_text import format_answer
 from dsgd_bench.report.answer.grid import list_columns
-from dsgd_bench.report.answer.verdict import Certainty, decide
+from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
 from dsgd_bench.trace.seed_record import SeedRecord

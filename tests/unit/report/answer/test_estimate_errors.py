@@ -5,7 +5,7 @@ from math import exp, hypot, sqrt
 
 import pytest
 
-from dsgd_bench.report.answer.speedup_estimate import MACHINE_ERROR
+from dsgd_bench.analysis.decision.estimate import MACHINE_ERROR
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
 

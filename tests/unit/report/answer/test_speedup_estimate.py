@@ -6,8 +6,8 @@ from math import exp, hypot, sqrt
 
 import pytest
 
+from dsgd_bench.analysis.decision.estimate import MACHINE_ERROR, list_candidates
 from dsgd_bench.analysis.metrics.run_record import StalenessMetrics, TrafficMetrics
-from dsgd_bench.report.answer.speedup_estimate import MACHINE_ERROR, list_candidates
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs.report_verdicts import (
     make_runs,

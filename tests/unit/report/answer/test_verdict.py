@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.legacy_runs import separate_legacy_runs
 from dsgd_bench.report.answer import verdict
-from dsgd_bench.report.answer.verdict import Certainty
 from tests.support.runs import tuned_runs
 from tests.support.runs.report_verdicts import decide, make_runs, single_verdict
 

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.report.answer.lead import join_algorithms
-from dsgd_bench.report.answer.verdict import Certainty, decide
+from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
 from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
 from tests.unit.report.answer.test_answer import answer, note, on_nodes, summarize

@@ -8,8 +8,8 @@ from matplotlib.colors import to_rgb
 
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.decision import verdict
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
-from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.figures import loss
 from dsgd_bench.report.figures.loss import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
 from tests.support.runs import synthetic

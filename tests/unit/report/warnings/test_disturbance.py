@@ -5,8 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.metrics.disturbance import CAUSES, Disturbance
-from dsgd_bench.report.answer.verdict import Certainty
 from dsgd_bench.report.warnings.disturbance import check_disturbed
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 

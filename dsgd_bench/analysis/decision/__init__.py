@@ -1,0 +1,1 @@
+"""The decision of each condition, as records that reports put into words."""

@@ -1,0 +1,214 @@
+"""The ranking of each condition's rows, from which its verdict follows."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from math import inf
+
+from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.analysis.confirmation import (
+    Confirmation,
+    find_confirmations,
+    find_standing,
+)
+from dsgd_bench.analysis.decision.doubts import (
+    ProbeFaults,
+    UnresolvedRival,
+    find_doubts,
+    find_no_winner,
+    find_unresolved,
+)
+from dsgd_bench.analysis.decision.estimate import estimate_speedup
+from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN
+from dsgd_bench.analysis.leader import Lead, measure_lead
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.analysis.ties import Closeness, Tie, find_closeness
+from dsgd_bench.analysis.winners import (
+    keep_best_forms,
+    list_contenders,
+    median_of_pair,
+    median_seconds,
+    read_final_loss,
+)
+from dsgd_bench.trace.command_record import StoredConfirmations
+
+
+def decide_conditions(
+    configs: Sequence[ConfigSummary],
+    invalid: Collection[str] = (),
+    absent: Sequence[TrialInfo] = (),
+    *,
+    probe_faults: ProbeFaults | None = None,
+    stored: StoredConfirmations | None = None,
+    revised: Sequence[ConfigSummary] = (),
+) -> list[Verdict]:
+    """Return one verdict per condition of a study, in the order of its table.
+
+    `invalid` has the ids of the trials that fail verification, and `absent` the
+    requested trials without a result. `stored` has the folder's confirmations, and
+    `revised` the results that other settings of their algorithm have replaced.
+    """
+    conditions = split_by_condition(configs)
+    any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
+    verdicts = []
+    for (case, slowdown), members in conditions.items():
+        label = NO_SLOWDOWN if slowdown == "none" else slowdown
+        condition = ", ".join(filter(None, (case, label if any_slowdown else "")))
+        confirmations = find_confirmations(members, stored) if stored else []
+        ranking, confirmed = _rank(members, find_standing(members, confirmations))
+        unresolved = find_unresolved(ranking, absent, revised)
+        no_winner = find_no_winner(ranking)
+        verdict = Verdict(
+            condition,
+            ranking,
+            sentence="",
+            confirmations=tuple(confirmations),
+            doubt_causes=find_doubts(
+                ranking, no_winner, invalid, unresolved, probe_faults or {}
+            ),
+            no_winner=no_winner,
+        )
+        if no_winner is None:
+            verdict = _compare_rows(verdict, unresolved, confirmed)
+        if verdict.needs_estimate:
+            verdict = replace(verdict, estimate=estimate_speedup(ranking))
+        verdicts.append(verdict)
+    return verdicts
+
+
+def _rank(
+    configs: Sequence[ConfigSummary], confirmation: Confirmation | None
+) -> tuple[tuple[ConfigSummary, ...], Lead | None]:
+    """Return a condition's rows, best first, and any lead that new seeds have tested.
+
+    The seeds that all rows share give the order. A standing `confirmation` keeps its
+    leader first, and its baseline ahead of the other forms of all-reduce.
+    """
+    ranking = sorted(configs, key=_rank_key)
+    if confirmation:
+        baseline = confirmation.baseline
+        place = next(i for i, row in enumerate(ranking) if row.trial.is_all_reduce)
+        if baseline.can_win and median_seconds(baseline) < inf:
+            ranking[place:] = _put_first(baseline, ranking[place:])
+        if confirmation.has_held:
+            ranking = _put_first(confirmation.leader, ranking)
+    if not (confirmation and confirmation.has_held):
+        ranking = _apply_further_seeds(ranking)
+    if confirmation is None or list_contenders(ranking)[0] is not confirmation.leader:
+        return tuple(ranking), None
+    lead = confirmation.lead
+    if confirmation.has_later_repeats:  # the test of all runs may then know more
+        forms = len(list_contenders(configs))
+        of_all_runs = measure_lead(confirmation.leader, confirmation.baseline, forms)
+        if of_all_runs.significant or not lead.significant:
+            return tuple(ranking), None
+    return tuple(ranking), lead
+
+
+def _apply_further_seeds(ranking: list[ConfigSummary]) -> list[ConfigSummary]:
+    """Let a row take the first place on seeds that only these two rows share.
+
+    The runner-up must be faster on them, and any other row significantly so.
+    """
+    rows = list_contenders(keep_best_forms(ranking))
+    for rival in rows[1:]:
+        first = rows[0]
+        has_further_seeds = first.shared and rival.shared
+        if not (has_further_seeds and median_seconds(rival) < inf):
+            continue
+        seconds, rival_seconds = median_of_pair(first, rival)
+        is_clear = rival is rows[1] or measure_lead(rival, first, len(rows)).significant
+        if rival_seconds < seconds and is_clear:
+            return _put_first(rival, ranking)
+    return ranking
+
+
+def _put_first(
+    first: ConfigSummary, configs: Sequence[ConfigSummary]
+) -> list[ConfigSummary]:
+    return [first, *(config for config in configs if config is not first)]
+
+
+def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
+    """Sort by time; without one, by the share of runs at the target, then by loss."""
+    time = median_seconds(config)
+    if time < inf:
+        return time, config.is_control, 0.0, 0.0
+    share = config.compared.reached / len(config.compared.rows)
+    return inf, not config.has_result, -share, read_final_loss(config)
+
+
+def _compare_rows(
+    verdict: Verdict, unresolved: Sequence[UnresolvedRival], confirmed: Lead | None
+) -> Verdict:
+    """Return a verdict with its winner, and the standing of each other row."""
+    forms = [config for config in list_contenders(verdict.configs) if config.has_result]
+    winner, *rivals = keep_best_forms(forms)
+    if not rivals:
+        return replace(verdict, winner=winner, certainty=Certainty.UNOPPOSED)
+
+    tied: list[ConfigSummary] = []
+    close: list[tuple[Lead, Closeness]] = []
+    leads: list[Lead] = []
+    for rival in rivals:
+        lead = _test_row(winner, rival, forms, confirmed)
+        closeness = find_closeness(winner, lead)
+        if confirmed and rival.trial.is_all_reduce and rival is not confirmed.over:
+            closeness = None  # the baseline, which is better on average, stands for it
+        if closeness is Closeness.EQUAL:
+            tied.append(rival)
+        elif closeness:
+            close.append((lead, closeness))
+        else:
+            is_significant = lead.significant and not verdict.doubt_causes
+            leads.append(replace(lead, significant=is_significant))
+    undecided = tuple(lead.over for lead in leads if not lead.significant)
+
+    certainty = Certainty.INCONCLUSIVE if undecided or close else Certainty.SIGNIFICANT
+    if tied:
+        certainty = Certainty.TIE
+    elif all(len(config.group.rows) == 1 for config in forms):
+        certainty = Certainty.SINGLE_RUN
+    verdict = replace(
+        verdict,
+        winner=winner,
+        certainty=certainty,
+        tied=tuple(tied),
+        tie=Tie.SEARCH if tied else None,
+        close=tuple(lead.over for lead, _ in close),
+        undecided=undecided,
+        has_confirmation=confirmed is not None,
+    )
+    if close:
+        lead, closeness = max(close, key=lambda item: item[0].over.trial.is_all_reduce)
+        baselines = [row for row in verdict.leaders if row.trial.is_all_reduce]
+        close_lead = lead if baselines and baselines[0] is lead.over else None
+        verdict = replace(verdict, closeness=closeness, close_lead=close_lead)
+    return replace(verdict, lead=_choose_lead(verdict.leaders, leads, unresolved))
+
+
+def _test_row(
+    winner: ConfigSummary,
+    rival: ConfigSummary,
+    forms: Sequence[ConfigSummary],
+    confirmed: Lead | None,
+) -> Lead:
+    """Return the lead over a row, which is significant only if it is over all forms."""
+    if confirmed and confirmed.over is rival:
+        return confirmed
+    namesakes = [form for form in forms if form.name == rival.name]
+    leads = [measure_lead(winner, form, len(forms)) for form in namesakes]
+    return replace(leads[0], significant=all(lead.significant for lead in leads))
+
+
+def _choose_lead(
+    leaders: Sequence[ConfigSummary],
+    leads: Sequence[Lead],
+    unresolved: Sequence[UnresolvedRival],
+) -> Lead | None:
+    """Return the `Verdict.lead` among the leads over the rows behind."""
+    over_all_reduce = [lead for lead in leads if lead.over.trial.is_all_reduce]
+    if over_all_reduce and not any(config.trial.is_all_reduce for config in leaders):
+        is_known = not any(rival.is_all_reduce for rival in unresolved)
+        return over_all_reduce[0] if is_known else None
+    return leads[0] if len(leaders) == 1 and not unresolved else None
