@@ -70,6 +70,7 @@ class GroupReducer:
                     self._device.finish()
             except BaseException as error:  # noqa: BLE001 - raised again by `wait`
                 failure = error
+            del reduce  # it would keep its vector until the next reduction
             self._outcomes.put(failure)
 
     def close(self) -> None:

@@ -23,7 +23,6 @@ SWEEP = (
     *("--set=forms.accumulation=[1,2]", "--set=large_messages.parameters=100000"),
 )
 FORMS = {"allreduce-bucketed", "adpsgd-shared", "dasgd", "osgp", "odsgd-colocated"}
-EVENT_KINDS = "kernel", "graph", "illegal"
 
 STUDY = """
 [problem]
@@ -100,8 +99,8 @@ def run_command(folder, *words, ranks=2, **variables):
     return " ".join(output.split())
 
 
-def list_events(folder, kinds=EVENT_KINDS):
-    """Return each trial's events of these kinds; every rank must have logged it."""
+def list_events(folder):
+    """Return the first uses and illegal calls; all ranks must log every trial."""
     logs = [path.read_text().splitlines() for path in folder.glob("rank*.jsonl")]
     trials = len(list(folder.glob("results/*/*/trace.h5")))
     assert {len(lines) for lines in logs} == {trials}
@@ -110,7 +109,7 @@ def list_events(folder, kinds=EVENT_KINDS):
         (entry["kind"], event)
         for entry in entries
         for event in entry["events"]
-        if event.startswith(kinds)
+        if event.startswith(("kernel", "graph", "illegal"))
     ]
 
 
@@ -158,9 +157,7 @@ def test_no_timed_step_has_a_first_use(tmp_path, tables, group):
     words = ["run", "study.toml", f"--set=study.ranks={2 * group}"]
     words.append(f"--set=study.ranks_per_worker={group}")
     run_command(tmp_path, *words, ranks=2 * group, NULL_DRIVER_ASCII_HANDLES="1")
-    # A group's thread keeps the warm-up's gradient, so the next has another address.
-    kinds = ("kernel", "illegal") if group > 1 else EVENT_KINDS
-    assert list_events(tmp_path, kinds) == []
+    assert list_events(tmp_path) == []
 
 
 @pytest.mark.exhaustive
