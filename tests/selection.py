@@ -10,7 +10,7 @@ every case marked ``ci``. A loop over ``sweep(cases)`` runs every third case.
 
 The quick tier has the cases of `SWEEP` that are not slow, so a new file in one of these
 folders enters it. Both it and the sample omit the expensive cases in
-``durations.json``, except for the groups below. After ``.ci/run`` or ``make test-all``
+``durations.json``, except for the `GUARDS`. After ``.ci/run`` or ``make test-all``
 on a quiet machine, update that record with ``make durations``; only the latter finds
 cases that have become cheap. The quick tier's own run adds no case to the record.
 """
@@ -135,9 +135,6 @@ GUARDS = (
 )
 """Checks of the whole codebase, which CI runs however long they take."""
 
-SWEEP_SECONDS = 0.2
-"""Duration up to which CI also runs the sweep's expensive cases."""
-
 SELF_CONTAINED = ("integration/cli", "integration/compat")
 """The integration tests that need no ranks, root or extra packages."""
 
@@ -249,7 +246,7 @@ def pytest_collection_modifyitems(
         chosen = choose_per_function(only_slow)
         keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
     if option.sample:  # last, or a case that was never timed would take the place
-        keep(lambda item: is_marked(item, "ci") or is_affordable(item))
+        keep(lambda item: is_marked(item, "ci") or not is_expensive(item))
         chosen = choose_per_function(items)
         keep(lambda item: item in chosen or not is_within(item.path, *EXTENSIONS))
 
@@ -288,13 +285,6 @@ def add_derived_markers(item: pytest.Item) -> None:
 def is_expensive(item: pytest.Item) -> bool:
     """Return whether a case exceeded the time limit of its suite."""
     return recorded_seconds(item.nodeid) > 0 and not is_within(item.path, *GUARDS)
-
-
-def is_affordable(item: pytest.Item) -> bool:
-    """Return whether CI has time for a case; the sweep's cases get more."""
-    if is_quick_file(item.path):
-        return recorded_seconds(item.nodeid) <= SWEEP_SECONDS
-    return not is_expensive(item)
 
 
 def is_exhaustive(item: pytest.Item) -> bool:
