@@ -142,19 +142,39 @@ def group_vectors(
     """Return the transport for vectors among the ranks of a worker; collective.
 
     `transport` is the machine file's setting for vectors in host memory, and `gpu` its
-    GPU settings. GPU vectors are staged through host memory unless NCCL is chosen.
+    GPU settings. GPU vectors use NCCL if it is chosen, or else IPC if it works, and are
+    otherwise staged through host memory.
     """
     from dsgd_bench.fabric.mpi.group_vectors import create_group_vectors
 
-    group.device = device
+    group.device, vectors = device, None
     if device.kind != "cpu":  # a worker has one timer, for both of its fabrics
         group.fabric.ledger.staging = group.ledger.time_staging()
-    if device.kind != "cpu" and (nccl := _group_nccl(group, device, gpu or GpuSpec())):
-        from dsgd_bench.fabric.gpu.nccl_group import NcclGroupVectors
+        vectors = _direct_group_vectors(group, device, length, dtype, gpu or GpuSpec())
+    if vectors is None:
+        requested = cast(Any, transport)
+        vectors = create_group_vectors(group.fabric, device, length, dtype, requested)
+    if group.leaders:
+        paths = set(group.leaders.gather(vectors.path))
+        group.provenance["group_transport"] = ", ".join(sorted(paths))
+    return vectors
 
+
+def _direct_group_vectors(
+    group: "RankGroup", device: Device, length: int, dtype: DTypeLike, gpu: GpuSpec
+) -> "GroupVectors | None":
+    """Return the fastest transport that avoids host memory, if any; collective."""
+    from dsgd_bench.fabric.gpu.fabric import choose_transport
+    from dsgd_bench.fabric.gpu.ipc_group import IpcGroupVectors
+    from dsgd_bench.fabric.gpu.nccl_group import NcclGroupVectors
+
+    if nccl := _group_nccl(group, device, gpu):
         return NcclGroupVectors(nccl, device, length if group.index else 0, dtype)
-    requested = cast(Any, transport)
-    return create_group_vectors(group.fabric, device, length, dtype, requested)
+    if gpu.transport == "staged":
+        return None
+    if choose_transport(group.fabric, cast(Any, device), "auto").windows == "ipc":
+        return IpcGroupVectors(group.fabric, device, length, dtype)
+    return None
 
 
 def _group_nccl(

@@ -22,6 +22,8 @@ class NcclGroupVectors:
         Size and type of `model` and `gradient`. The leader needs neither vector.
     """
 
+    path = "nccl"
+
     def __init__(
         self, nccl: NcclCollectives, gpu: Device, length: int, dtype: DTypeLike
     ) -> None:

@@ -32,8 +32,11 @@ class GroupVectors(Protocol):
     ----------
     model, gradient : array of shape (dim,)
         A member's vectors. It must not write to `model`.
+    path : str
+        The transport's name in a trace.
     """
 
+    path: str
     model: Array
     gradient: Array
 
@@ -77,6 +80,8 @@ class SharedGroupVectors:
     The leader's segment holds the model, and each member's its gradient. A member does
     not wait for the reduction, so it continues its backward pass.
     """
+
+    path = "shared"
 
     def __init__(self, fabric: MpiFabric, length: int, dtype: DTypeLike) -> None:
         self._is_leader = fabric.rank == 0
@@ -125,6 +130,8 @@ class SharedGroupVectors:
 class MpiGroupVectors:
     """`GroupVectors` with MPI's collectives."""
 
+    path = "mpi"
+
     def __init__(self, fabric: MpiFabric, length: int, dtype: DTypeLike) -> None:
         check_count(length)
         self._fabric = fabric
@@ -148,6 +155,8 @@ class MpiGroupVectors:
 
 class StagedGroupVectors:
     """`GroupVectors` in GPU memory, copied through the `host` transport."""
+
+    path = "staged"
 
     def __init__(
         self,

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any, cast
 
 import torch
+from msgspec import structs
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import LoopError
@@ -73,8 +74,10 @@ class GroupLink:
         collectives.broadcast_module(self._fabric, model.module)
         x, is_on_host = model.host_vector(), settings.transport in TRANSPORTS["cpu"]
         transport = settings.transport if is_on_host else "auto"
+        # Closing the group would free IPC memory that tensors may still refer to.
+        gpu = structs.replace(settings.gpu, transport="staged")
         self.group.vectors = devices.group_vectors(
-            self.group, model.device(), x.size, x.dtype, transport, settings.gpu
+            self.group, model.device(), x.size, x.dtype, transport, gpu
         )
         if self._fabric.rank == 0:
             warn_of_fallback(self.group.provenance.get("gpu_group_collectives"))

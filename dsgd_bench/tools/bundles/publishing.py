@@ -45,7 +45,7 @@ PROVENANCE_KEYS = frozenset({
     "gpu_collectives.network", "gpu_group_collectives.library", "link_rates",
     "all_reduce_seconds", "markers_excluded", "reads_whole_models", "mixed_precision",
     "ring_probe", "slurm_nodes", "emulation_rule", "measurement_revision",
-    "all_reduce", "all_reduce_timings",
+    "all_reduce", "all_reduce_timings", "group_transport",
 })  # fmt: skip
 """Published provenance keys; `environment` is filtered separately."""
 

@@ -112,10 +112,13 @@ def test_collectives_use_nccl_and_are_accounted_like_those_of_mpi(nccl, fabric):
     assert calls == [3, 1, fabric.size]
 
 
-@pytest.mark.parametrize("collectives", ["nccl", "mpi"])
-def test_a_group_broadcasts_and_reduces(nccl, fabric, collectives):
+@pytest.mark.parametrize(
+    ("collectives", "transport", "path"),
+    [("nccl", "auto", "nccl"), ("mpi", "auto", "ipc"), ("mpi", "staged", "staged")],
+)
+def test_a_group_broadcasts_and_reduces(nccl, fabric, collectives, transport, path):
     group, gpu = RankGroup(fabric, fabric.size), mock_gpu.Gpu(fabric.rank)
-    spec = GpuSpec(collectives=collectives)
+    spec = GpuSpec(collectives=collectives, transport=transport)
     group.vectors = devices.group_vectors(group, gpu, 7, np.float32, "auto", spec)
     nccl.calls.clear()
     x, g = group.vectors.model, group.vectors.gradient
@@ -131,6 +134,7 @@ def test_a_group_broadcasts_and_reduces(nccl, fabric, collectives):
         mean = np.arange(7) + (fabric.size - 1) / 2
         np.testing.assert_allclose(g.get(), mean, rtol=1e-6)
         assert group.provenance["gpu_group_collectives"]["library"] == collectives
+        assert group.provenance["group_transport"] == path
     calls = nccl.calls["Broadcast"], nccl.calls["Reduce"]
     assert calls == ((1, 2) if collectives == "nccl" else (0, 0))
     group.close()
