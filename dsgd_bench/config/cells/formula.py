@@ -113,7 +113,7 @@ def derive_row(
     if drift:
         momentum = max(momentum, 1 - MOMENTUM_WINDOWS / drift)
     if transfer_ratio:
-        lag = _predict_lag(trial, transfer_ratio * (ranks - 1) / accumulation)
+        lag = _predict_lag(trial, transfer_ratio * (ranks - 1), accumulation)
         delay = STEPS_PER_LAG * lag * (1 - 1 / ranks) ** 1.5  # own updates are prompt
         momentum = _choose_momentum(lag)
     prompt_steps = math.hypot(noise, constants.least, drift)
@@ -152,15 +152,19 @@ def derive_row(
     )
 
 
-def _predict_lag(trial: Trial, load: float) -> float:
+def _predict_lag(trial: Trial, broadcast: float, accumulation: int) -> float:
     """Return the steps by which a broadcast's updates arrive later than all-reduce's.
 
-    `load` is the time of a broadcast, in undisturbed steps. An update waits half that
-    time for the next broadcast, and then the whole time for its arrival.
+    `broadcast` is its time, in undisturbed gradients. An update waits half that time
+    for the next broadcast, and then the whole time for its arrival.
     """
+    load = broadcast / accumulation
     is_random = slowdown_facts(trial).random and not trial.slowdown.ranks
     if is_random and not loader.is_pinned(trial.slowdown.kind):
-        mean_factor = kind_of(trial.slowdown).slowest(1)
+        kind = kind_of(trial.slowdown)
+        # A group also waits for its slowest rank, which accumulation evens out.
+        waiting = kind.slowest(trial.ranks_per_worker) - kind.slowest(1)
+        mean_factor = kind.slowest(1) + waiting / math.sqrt(accumulation)
         return 0.5 + 1.5 * load / mean_factor
     return LOCKSTEP_LAG if load <= MAX_PROMPT_LOAD else 0.5 + 1.5 * load
 

@@ -158,6 +158,19 @@ def test_the_formula_treats_a_group_like_one_rank_with_its_batch(kind, size):
     assert grouped.origins["rate"] == "formula"
 
 
+def test_a_broadcast_lags_fewer_steps_if_a_group_waits_for_its_delays():
+    cell = DILUTED | {"algorithm.kind": "dasgd", "slowdown.kind": "heavy-tailed"}
+    cell |= {"compute.parameters": 10**6, "network.preset": "ethernet-10"}
+    group = {
+        "study.ranks": 16,
+        "study.ranks_per_worker": 4,
+        "network.ranks_per_node": 4,
+    }
+    (grouped,) = read_study("sweep", cell | group).trials
+    (flat,) = read_study("sweep", cell | {"study.ranks": 4, "problem.batch": 8}).trials
+    assert grouped.budget.epochs < flat.budget.epochs
+
+
 @pytest.mark.parametrize("source", ["searched", "pilot"])
 @pytest.mark.parametrize(("workers", "size"), [(2, 4), (8, 2), (4, 8)])
 def test_a_group_gets_the_row_with_its_workers_and_its_batch(source, workers, size):
