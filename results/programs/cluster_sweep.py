@@ -43,7 +43,7 @@ NETWORKS = "ethernet-100", "ethernet-10"
 OPTIONS = (
     *("--parameters=25.6M", "--gradient-time=87ms", "--probe-forms", "--confirm"),
     *("--set=network.ranks_per_node=4", "--set=network.update.rate=100e9"),
-    *("--set=study.nodes=1,2,4", "-j1"),
+    *("--set=study.nodes=1,2,4", "--set=study.ranks_per_worker=1", "-j1"),
 )
 
 SETUP_SECONDS = 5.2
