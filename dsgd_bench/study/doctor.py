@@ -103,6 +103,8 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
     ipc_failure : str or None
         Why the GPU ranks of a host cannot share windows; empty if they can, and None if
         that was not tested.
+    is_gpu_aware : bool
+        Whether the MPI library reports on all ranks that it accepts GPU buffers.
     """
 
     mpi_library: str
@@ -120,6 +122,7 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
     low_lock_limits: dict[str, int] = {}
     host_packages: dict[str, list[packages.Package]] = {}
     ipc_failure: str | None = None
+    is_gpu_aware: bool = False
 
 
 def diagnose(machine: Machine, ranks: int) -> list[Diagnostic]:
@@ -302,7 +305,14 @@ def _check_mpi_job(machine: Machine, ranks: int) -> list[Diagnostic]:
             *_check_packages({platform.node(): packages.list_packages()}),
             *_check_lock_limit(_find_low_lock_limit(), " on this host"),
         ]
-    return [*diagnostics, *_check_mpi_results(results[0], ranks)]
+    diagnostics += _check_mpi_results(results[0], ranks)
+    if machine.gpu.transport == "gpu-aware" and not results[0].is_gpu_aware:
+        detail = (
+            "gpu.transport is 'gpu-aware', but the MPI library is not GPU-aware: use "
+            "the site's library, or remove that key from the machine file"
+        )
+        diagnostics.append(Diagnostic("GPU messages", detail, BAD))
+    return diagnostics
 
 
 def _check_mpi_results(result: MpiDiagnostics, ranks: int) -> list[Diagnostic]:
@@ -539,6 +549,7 @@ def run_rank(ranks: int, mode: str, *, tests_ipc: bool = True) -> int:
         except FabricError as error:
             printing.print_stderr(f"dsgd-bench: {error}")
             fabric.abort(rank_process.EXIT_FAILED)
+        is_gpu_aware = fabric.reports_cuda_support() or fabric.reports_rocm_support()
         result = MpiDiagnostics(
             mpi_library=description["mpi_library"],
             mpi_version=description["mpi_version"],
@@ -555,6 +566,7 @@ def run_rank(ranks: int, mode: str, *, tests_ipc: bool = True) -> int:
             low_lock_limits={host: n for host, n in limits if n is not None},
             host_packages=dict(zip(fabric.nodes(), imported, strict=True)),
             ipc_failure=_test_ipc(fabric) if tests_ipc else None,
+            is_gpu_aware=all(fabric.gather(is_gpu_aware)),
         )
         if fabric.rank == 0:
             printing.print_lines(

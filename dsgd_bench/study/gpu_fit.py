@@ -22,10 +22,14 @@ SWEEPS = ("sweep", "sweep-large")
 
 
 class GpuLimit(NamedTuple):
-    """The most ranks with a GPU of their own: on one node, and in a whole trial."""
+    """The most ranks with a GPU of their own: on one node, and in a whole trial.
+
+    `remedy` says how to raise the latter, if the placement keeps GPUs out of reach.
+    """
 
     per_node: int
     ranks: float
+    remedy: str = ""
 
     def is_exceeded_by(self, trial: Trial) -> bool:
         """Return whether ranks of the trial would share a GPU."""
@@ -101,7 +105,9 @@ def _find_limit_of_nodes(gpus: int, ranks_per_node: int) -> GpuLimit | None:
     """Return the limit on any number of nodes, which a trial fills one by one."""
     if not (gpus and ranks_per_node):
         return None
-    return GpuLimit(gpus, gpus if gpus < ranks_per_node else math.inf)
+    if ranks_per_node <= gpus:
+        return GpuLimit(gpus, math.inf)
+    return GpuLimit(gpus, gpus, f"set ranks_per_node = {gpus} in the machine file")
 
 
 def _find_limit_of_hosts(machine: Machine, gpus: int) -> GpuLimit | None:
@@ -109,7 +115,9 @@ def _find_limit_of_hosts(machine: Machine, gpus: int) -> GpuLimit | None:
     ranks = 0
     while layout := launcher_hosts.place_ranks(machine, ranks + 1, per_node):
         if max(layout) > gpus:
-            return GpuLimit(gpus, ranks)
+            spread = launcher_hosts.place_ranks(machine, ranks + 1, gpus)
+            remedy = f"set ranks_per_node = {gpus} in the machine file"
+            return GpuLimit(gpus, ranks, remedy if max(spread) <= gpus else "")
         ranks += 1
     return None
 
@@ -141,11 +149,14 @@ def fit_sizes(study: Study, limit: GpuLimit | None) -> tuple[list[int], str]:
     if not skipped:
         return [], ""
     fitting = [size for size in sizes if size <= limit.ranks] or [int(limit.ranks)]
-    return fitting, (
+    reason = (
         f"the trials on {join_names(skipped)} ranks are skipped, because only "
         f"{limit.ranks} ranks can have a GPU of their own; every condition runs on "
         f"{fitting[-1]}"
     )
+    if limit.remedy:
+        reason += f"; to use further nodes, {limit.remedy}"
+    return fitting, reason
 
 
 def describe_sharing(study: Study, limit: GpuLimit | None) -> str:
@@ -163,5 +174,5 @@ def describe_sharing(study: Study, limit: GpuLimit | None) -> str:
         f"on {join_names([str(size) for size in sizes])} ranks, the ranks of a node "
         f"will share {pluralize(limit.per_node, 'GPU')}. They then wait for each "
         "other's kernels, and all-reduce runs without NCCL, which favors its rivals: "
-        f"{remedy}"
+        f"{limit.remedy or remedy}"
     )

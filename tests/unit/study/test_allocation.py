@@ -128,6 +128,8 @@ def test_a_study_that_does_not_fit_the_job_names_the_option():
     )
     assert allocation.describe_mismatch(study, [2, 2]) == ""
     assert allocation.describe_mismatch(study, []) == ""
+    on_gpus = read_study(study, ["compute.device=cuda", "compute.mode=measured"])
+    assert allocation.describe_mismatch(on_gpus, [3, 3]) == ""
 
 
 def test_each_node_count_is_one_job(capsys):

@@ -136,7 +136,9 @@ def test_a_slurm_job_counts_its_request(host, monkeypatch, variables, scontrol, 
 def test_listed_hosts_have_the_gpus_of_this_one(host, hosts, ranks):
     host(2)
     machine = Machine(launcher=("mpiexec", "-hosts", hosts, "-n", "{ranks}"))
-    assert gpu_fit.find_limit(read_study("smoke").trials[0], machine) == (2, ranks)
+    limit = gpu_fit.find_limit(read_study("smoke").trials[0], machine)
+    assert (limit.per_node, limit.ranks) == (2, ranks)
+    assert ("ranks_per_node = 2" in limit.remedy) == (ranks == 2)
 
 
 @pytest.mark.parametrize(
@@ -151,7 +153,9 @@ def test_submit_counts_the_gpus_of_the_machine_file(
     text = (ROOT / "jobs/slurm-gpu.toml").read_text()
     path.write_text(text.replace("ranks_per_node = 4", f"ranks_per_node = {per_node}"))
     assert read(f"submit sweep --machine={path} {options}")[0] == expected
-    assert ("will share 4 GPUs" in capsys.readouterr().err) == bool(options)
+    printed = capsys.readouterr().err
+    assert ("will share 4 GPUs" in printed) == bool(options)
+    assert ("set ranks_per_node = 4" in printed) == (per_node == 8)
 
 
 @pytest.mark.parametrize(
