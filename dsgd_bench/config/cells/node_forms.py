@@ -7,7 +7,7 @@ its link. They also wait for the slowest among them, so the flat forms train as 
 from collections.abc import Sequence
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config import groups, sweep
+from dsgd_bench.config import groups, sweep, tuned
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.config.sweep import Table
@@ -47,12 +47,15 @@ def explain_absence(study: Study) -> list[str]:
     if not are_allowed(study.tables):
         return []
     layout = NodeLayout.of(study)
-    notes = set()
+    notes, is_tuned = set(), tuned.SEARCH in study.tables
     for trial in study.trials:
-        if trial.repeat or trial.cell.is_per_node or not trial.cell.row:
-            continue
         sizes = layout.distribute(trial)
-        if _would_gain(trial, sizes) and (obstacle := _find_obstacle(trial, sizes)):
+        if trial.repeat or trial.cell.is_per_node or not _would_gain(trial, sizes):
+            continue
+        obstacle = _find_obstacle(trial, sizes)
+        if is_tuned and not (obstacle or trial.cell.row):
+            obstacle = f"in a tuned study: also tune with {groups.KEY} = {sizes[0]}"
+        if obstacle:
             notes.add((trial.mpi_ranks, obstacle))
     return [
         f"on {ranks} ranks, there is no form with {NAME} {obstacle}"

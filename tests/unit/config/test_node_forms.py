@@ -37,6 +37,7 @@ def read_settings(trial):
 
 
 @pytest.mark.parametrize("changes", [{}, {"forms.probe": True}, DILUTED])
+@pytest.mark.slow
 def test_gossip_gets_the_form_in_every_condition_beside_its_former_trials(changes):
     changes = changes | {"study.ranks": 6}
     former = read_study("sweep", changes)
@@ -99,6 +100,7 @@ def test_a_written_group_size_stands(size):
     assert {x.ranks_per_worker for x in study.trials} == {4 if size == "node" else size}
 
 
+@pytest.mark.slow
 def test_a_simulation_groups_the_ranks_of_its_own_nodes():
     changes = SMALL | {"study.ranks": 8}
     former = read_study("sweep", changes)
@@ -191,6 +193,7 @@ def test_a_group_gets_the_row_with_its_workers_and_its_batch(source, workers, si
     assert trial.origins["rate"] == source
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_protocol_needs_one_entry_and_its_table(monkeypatch):
     copy = structs.replace(protocols.SHIPPED, version=4, name="sweep-4")
     rows = [structs.replace(x, lr=x.lr / 2) for x in protocols.SHIPPED.read_searches()]

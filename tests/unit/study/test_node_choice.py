@@ -14,7 +14,7 @@ from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import read_runs
 from dsgd_bench.trace import open_trace, trials
 
-pytestmark = pytest.mark.usefixtures("no_figures")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_figures")]
 
 SHORT = {
     "study.ranks": 4,
