@@ -42,6 +42,8 @@ MAX_DASGD_WORKERS = 64
 BYTES_PER_RANK = 2**22
 """Rough memory of a simulated rank, which limits the sizes that run at a time."""
 
+SIZE_COLUMNS = "ranks", "ranks_per_worker"
+
 SEEDS = range(FIRST_SEED, FIRST_SEED + 3)
 
 CHANGES = (
@@ -235,7 +237,7 @@ def main() -> None:
         nodes = int(row["ranks"]) // RANKS_PER_NODE
         if nodes not in sizes or int(row["ranks_per_worker"]) not in group_sizes:
             rows.append(dict(row))
-    rows.sort(key=lambda row: (int(row["ranks"]), int(row["ranks_per_worker"])))
+    rows.sort(key=lambda row: [int(str(row[key])) for key in SIZE_COLUMNS])
     write_rows(FILE, rows)
     if max(NODES) in sizes:
         write_rows(PAPER_FILE, measure_paper_layout(folder))
