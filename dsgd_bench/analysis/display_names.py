@@ -249,6 +249,10 @@ def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
     """Return the display name of each slowdown label, with the label if ambiguous."""
     names = {trial.slowdown: name_slowdown(trial) for trial in trials}
     used = list(names.values())
+    for trial in {trial.slowdown: trial for trial in trials}.values():
+        if used.count(names[trial.slowdown]) > 1:
+            names[trial.slowdown] += naming.describe_mean_delay(_read_slowdown(trial))
+    used = list(names.values())
     return {
         label: f"{name} ({label})" if used.count(name) > 1 else name
         for label, name in names.items()
@@ -257,15 +261,18 @@ def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
 
 def name_slowdown(trial: TrialInfo) -> str:
     """Return "one rank 10 times slower", followed by any slow links and failures."""
+    failures = labels.failure_settings(trial.factors)
+    return naming.name_slowdown(_read_slowdown(trial), failures) or trial.slowdown
+
+
+def _read_slowdown(trial: TrialInfo) -> SlowdownSpec:
     settings = trial.factors
-    spec = SlowdownSpec(
+    return SlowdownSpec(
         kind=settings.get("slowdown.kind", "none") if trial.slow else "none",
         ranks=settings.get("slowdown.ranks", ()),
         factor=settings.get("slowdown.factor", 1),
+        alpha=settings.get("slowdown.alpha", SlowdownSpec().alpha),
         links=read_slow_links(trial),
-    )
-    return (
-        naming.name_slowdown(spec, labels.failure_settings(settings)) or trial.slowdown
     )
 
 

@@ -211,11 +211,18 @@ def _varying_within_problems(trials: Sequence["TrialInfo"]) -> list[str]:
     keys = _varying_unsearched(trials)
     if not any(trial.cell.problem for trial in trials):
         return keys
-    swept = [key for key in keys if key.startswith(("problem.", "optimizer.kind"))]
-    problems: dict[object, list[TrialInfo]] = {}
+    swept = [key for key in keys if key.startswith("problem.")]
+    swept += [key for key in keys if key == "optimizer.kind"]
+    problems: dict[tuple[object, ...], list[TrialInfo]] = {}
     for trial in trials:
         problems.setdefault(tuple(map(trial.factors.get, swept)), []).append(trial)
     within = {key for x in problems.values() for key in _varying_unsearched(x)}
+    if "optimizer.kind" in swept:  # rows of one column, for which 0.11.0 had two pilots
+        targets: dict[object, set[str | None]] = {}
+        for (*problem, _), members in problems.items():
+            targets.setdefault(tuple(problem), set()).update(x.target for x in members)
+        if any(len(found) > 1 for found in targets.values()):
+            within.update(key for key in keys if key.startswith("measure.target."))
     chosen = ("measure.target.", "optimizer.", BUDGET_PREFIX)
     return [x for x in keys if x in swept or x in within or not x.startswith(chosen)]
 

@@ -89,7 +89,7 @@ def run(
     >>> import dsgd_bench as db
     >>> results = db.run("smoke", ranks=2)  # doctest: +SKIP
     """
-    from dsgd_bench.study import allocation, gpu_fit, plan, preparation, runner
+    from dsgd_bench.study import allocation, plan, preparation, runner
     from dsgd_bench.study.progress import show_study_progress
     from dsgd_bench.study.reuse import adoption
 
@@ -109,7 +109,6 @@ def run(
         site,
         partial(_calibrate, results=Path(results), progress=progress),
         fits_job=True,
-        fits_gpus=ranks is None and gpu_fit.has_default_sizes(resolved),
     )
     resolved = env_sweep.expand(resolved, machine_spec)
     plan.check(resolved, machine_spec)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.cli import benchmark_options, node_options, size_option
 from dsgd_bench.errors import ConfigError, LaunchError
-from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.spec.machine import Machine
@@ -42,8 +41,6 @@ def read_study_and_machine(
 
     machine = read_machine(arguments)
     study = _load_study(arguments, (), node_sizes)
-    if getattr(arguments, "ranks", None) and not getattr(arguments, "trials", None):
-        _warn_about_omissions(study, arguments.ranks)  # before a pilot takes its time
     study = _prepare_study(study, arguments, fit_job=fit_job)
     study = env_sweep.expand(study, machine)
     if getattr(arguments, "trials", None):
@@ -56,26 +53,6 @@ def read_study_and_machine(
     if warn or arguments.rank_nodes:  # every rank takes part in counting the GPUs
         preparation.warn_of_shared_gpus(study, describe_site(arguments))
     return study, machine
-
-
-def _warn_about_omissions(study: "Study", ranks: Sequence[int]) -> None:
-    """Name the sizes in ``--ranks`` and the conditions that are left without trials."""
-    kept = [trial for trial in study.trials if trial.mpi_ranks in ranks]
-    if not kept or environment.launcher_rank():
-        return
-    omissions = []
-    if absent := sorted(set(ranks) - {trial.mpi_ranks for trial in kept}):
-        omissions.append(f"on {' or '.join(map(str, absent))} ranks")
-    conditions = {trial.cell.condition for trial in study.trials}
-    if lost := sorted(conditions - {"", *(trial.cell.condition for trial in kept)}):
-        omissions.append(f"for {join_names([repr(name) for name in lost])}")
-    if omissions:
-        listed = ",".join(map(str, sorted(set(ranks))))
-        printing.print_stderr(
-            f"dsgd-bench: --ranks selects no trial {', and none '.join(omissions)}: to "
-            "run the whole study at your sizes, replace it by "
-            f"--set study.ranks={listed}"
-        )
 
 
 def read_machine(arguments: argparse.Namespace) -> Machine:
@@ -147,11 +124,7 @@ def describe_site(arguments: argparse.Namespace) -> "Site":
 def _prepare_study(
     study: "Study", arguments: argparse.Namespace, *, fit_job: bool = False
 ) -> "Study":
-    """Apply `preparation.prepare_study`, and add the sizes that it has chosen.
-
-    They become an override, because ``submit`` passes the overrides to its jobs.
-    """
-    from dsgd_bench.config import sweep
+    """Apply `preparation.prepare_study`, and keep its sizes as ``fitted_sizes``."""
     from dsgd_bench.study import preparation
 
     def calibrate(study: "Study", machine: Machine) -> "Study":
@@ -160,18 +133,17 @@ def _prepare_study(
         return command_pilot.calibrate(study, arguments, machine)
 
     selects = getattr(arguments, "ranks", None) or getattr(arguments, "trials", None)
-    written = sweep.override({}, arguments.set).get("study", {})
     prepared = preparation.prepare_study(
         study,
         describe_site(arguments),
         calibrate,
         fits_job=fit_job and not selects,
-        fits_gpus=not (selects or "ranks" in written or "nodes" in written),
+        fits_gpus=not selects,
     )
     for key in ("ranks", "nodes") if study.tables else ():
         sizes = prepared.tables["study"].get(key)
         if sizes != study.tables["study"].get(key):
-            arguments.set = [*arguments.set, f"study.{key}={sizes}"]
+            arguments.fitted_sizes = (f"study.{key}={sizes}",)
     return prepared
 
 
@@ -201,11 +173,13 @@ def print_data_assumptions(study: "Study") -> None:
 
 
 def describe_options(study: "Study") -> Iterator[str]:
-    """Yield how the options that are easy to mistype were understood."""
+    """Yield what was left out, and how options that are easy to mistype were read."""
     from dsgd_bench.analysis import stand_in
-    from dsgd_bench.config.cells import node_forms
+    from dsgd_bench.config.cells import node_forms, requests
     from dsgd_bench.config.overrides.model_options import DILUTED
 
+    if study.omissions:
+        yield requests.describe(study.omissions)
     diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == DILUTED}
     if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
         yield f"digits stand in for {batches}; both must be in samples, or in tokens"

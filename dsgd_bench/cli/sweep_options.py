@@ -66,8 +66,9 @@ def add_axis_options(command: argparse.ArgumentParser) -> None:
         action=_AxisAction,
         default=(),
         metavar="S,S,...",
-        help="conditions: none, a straggler's factor such as 4x, delays, "
-        "large-messages, or a link rate such as 1Gbit (default: those of the study)",
+        help="conditions: none, a straggler's factor such as 4x, delays, their "
+        "mean as in delays:20%%, large-messages, a link rate such as 1Gbit, or a name "
+        "that the answer prints (default: those of the study)",
     )
 
 

@@ -1,6 +1,7 @@
 """Labels for trials, algorithms and slowdowns in tables and messages."""
 
 from collections.abc import Container, Mapping
+from functools import cache
 
 from msgspec import structs
 
@@ -9,7 +10,7 @@ from dsgd_bench.compat.renamed_settings import former_algorithm
 from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.facts import slowdown_facts
-from dsgd_bench.slowdowns.kinds import KINDS, NoSlowdown
+from dsgd_bench.slowdowns.kinds import KINDS, NoSlowdown, kind_of
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.machine import UNSET
 from dsgd_bench.spec.own_batch import ACCUMULATION
@@ -148,6 +149,20 @@ def name_slowdown(spec: SlowdownSpec, failures: FailuresSpec) -> str:
         )
     parts = straggler, spec.links.label, failures_label(failures)
     return ", ".join(filter(None, parts)) or NoSlowdown.display_name
+
+
+def describe_mean_delay(spec: SlowdownSpec) -> str:
+    """Return " (mean 50 %)" for random delays, and otherwise ""."""
+    if spec.kind != "heavy-tailed" or spec.factor == 1:
+        return ""
+    percent = 100 * _find_mean_delay(spec.factor, spec.alpha)
+    return f" (mean {percent:.0f} %)" if percent >= 10 else f" (mean {percent:.2g} %)"
+
+
+@cache
+def _find_mean_delay(factor: float, alpha: float) -> float:
+    mean = kind_of(SlowdownSpec("heavy-tailed", factor=factor, alpha=alpha)).slowest(1)
+    return mean - 1
 
 
 def failures_label(spec: FailuresSpec) -> str:

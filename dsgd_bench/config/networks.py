@@ -11,6 +11,7 @@ from dsgd_bench.config import from_dict, groups, nodes
 from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, resolve
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
+from dsgd_bench.config.validation import link_rates
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
@@ -198,6 +199,7 @@ def with_simulated_network(
             return nodes.NodeLayout().distribute(simulated)
 
         study = with_networks(regrouping.regroup(study, place), choose_network)
+        link_rates.check_simulated(study.trials, has_table=False)
     elif profile is not None:
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: omit the profile, "

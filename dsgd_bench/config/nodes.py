@@ -149,10 +149,15 @@ def reject_ranks_per_node(tables: Table) -> None:
         )
 
 
+def are_sizes_in(overrides: Table) -> bool:
+    """Return whether overrides give the ranks or the nodes."""
+    return bool(_study_table(overrides).keys() & {"ranks", "nodes"})
+
+
 def without_replaced_size(tables: Table, overrides: Table) -> Table:
     """Return `tables` without the ranks if `overrides` sets nodes, and vice versa."""
     written = _study_table(tables)
-    if not (written and _study_table(overrides).keys() & {"ranks", "nodes"}):
+    if not (written and are_sizes_in(overrides)):
         return tables
     replaced = {"ranks", "nodes"} - _study_table(overrides).keys()
     return tables | {"study": {k: v for k, v in written.items() if k not in replaced}}

@@ -26,6 +26,7 @@ from dsgd_bench.analysis.selection.folder import (
     Viewpoint,
     list_unusable,
     read_missing,
+    rename_condition,
     select_in_folder,
     separate_repeated_seeds,
 )
@@ -43,6 +44,7 @@ from dsgd_bench.report.benchmark_answers import (
     separate_namesakes,
 )
 from dsgd_bench.report.latest_descriptions import LatestDescriptions
+from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import command_record, pending, seed_record, trials, user_loop
@@ -120,6 +122,8 @@ class CollectedTrials:
         The faults of the probes that have chosen a trial's form, by its id.
     confirmations : StoredConfirmations
         The folder's record of ``--confirm``.
+    omissions : tuple of Omission
+        The values that the latest command has requested, but that no trial has.
     """
 
     folder: Path
@@ -151,6 +155,7 @@ class CollectedTrials:
     revised: list[RunMetrics] = field(default_factory=list, kw_only=True)
     probe_faults: dict[str, list[ProbeFault]] = field(default_factory=dict)
     confirmations: StoredConfirmations = field(default_factory=StoredConfirmations)
+    omissions: tuple[Omission, ...] = ()
 
     @property
     def absent(self) -> list[AbsentTrial]:
@@ -286,15 +291,18 @@ def _check_probes(study: CollectedTrials) -> None:
 def _select(study: CollectedTrials, viewpoint: Viewpoint) -> Collection[str]:
     """Set the `selection` of a study, and return the ids of its other trials."""
     ids = {folder: study.ids[folder] for folder in study.states}
-    left_out, study.without_run, missing, revised = select_in_folder(
+    chosen = select_in_folder(
         study.folder,
         ids,
         study.rows,
         is_simulated=study.fabric == VIRTUAL,
         viewpoint=viewpoint,
     )
+    left_out, revised = chosen.left_out, chosen.revised
+    study.without_run, study.omissions = chosen.without_run, chosen.omissions
+    study.rows = [rename_condition(run, chosen.described) for run in study.rows]
     study.missing = {k: v for k, v in study.missing.items() if k not in left_out}
-    study.missing |= missing
+    study.missing |= chosen.missing
     others = {folder for folder, name in ids.items() if name in left_out}
     if not others:
         return ()

@@ -1,10 +1,12 @@
-"""The place of a trial in a study's table: its condition, its row and its problem."""
+"""The place of a trial in a study's table, and the places that have no trial."""
 
 from typing import Literal
 
 from msgspec import Struct
 
 from dsgd_bench.spec.ranges import NonNegativeInt
+
+Axis = Literal["algorithm", "slowdown", "link rate", "condition", "size"]
 
 
 class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -39,3 +41,22 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     problem: NonNegativeInt = 0
     addition: Literal["", "condition", "form", "plain"] = ""
     is_per_node: bool = False
+
+
+class Omission(Struct, frozen=True):
+    """A requested value that no trial has; see `config.cells.requests`.
+
+    Attributes
+    ----------
+    axis, name : str
+        The kind of value and its name, such as "size" and "8 ranks".
+    reason : str
+        Why it was left out.
+    condition : str
+        The one condition that lacks it; empty if all do.
+    """
+
+    axis: Axis
+    name: str
+    reason: str
+    condition: str = ""

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH, BitRate, PositiveSeconds
+from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH, BitRate, Seconds
 from dsgd_bench.spec.trial import MAX_ACCUMULATION
 
 DROP_STRAGGLERS = "drop_stragglers"
@@ -66,7 +66,7 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Their ``compute.parameters``; 0 omits them. Measured gradients keep the size of
         their model, and so does a study that sets ``compute.parameters`` itself.
     seconds : float
-        Their ``compute.seconds``, if they have `parameters`.
+        Their ``compute.seconds``, if they have `parameters`; 0 keeps the study's.
     bandwidth : float or tuple of float
         Bit/s of the software links, if the default condition is throttled. A list gives
         one condition for each rate instead, which is throttled wherever the ranks run.
@@ -80,7 +80,7 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     parameters: Annotated[int, Meta(ge=0, le=MAX_VECTOR_LENGTH)] = 2_560_000
-    seconds: PositiveSeconds = 0.0087
+    seconds: Seconds = 0.0087
     bandwidth: BitRate | tuple[BitRate, ...] = DEFAULT_BANDWIDTH
     throttled: bool | None = None
     keep_default: bool = False

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from dsgd_bench.arrays import cuda_environment
 from dsgd_bench.batch import launcher_hosts
 from dsgd_bench.batch.slurm import gpus as slurm_gpus
-from dsgd_bench.config import shipped, tuned
+from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
@@ -127,14 +127,6 @@ def is_shipped_sweep(study: Study) -> bool:
     return study.path.stem in SWEEPS and shipped.is_shipped_study(study.path)
 
 
-def has_default_sizes(study: Study) -> bool:
-    """Return whether a study is a shipped sweep with the sizes of its file."""
-    if not is_shipped_sweep(study):
-        return False
-    default = tuned.load_study_file(study.path)["study"]["ranks"]
-    return bool(study.tables.get("study", {}).get("ranks") == default)
-
-
 def fit_sizes(study: Study, limit: GpuLimit | None) -> tuple[list[int], str]:
     """Return the sizes for a sweep that measures on GPUs, and the reason for them.
 
@@ -144,7 +136,8 @@ def fit_sizes(study: Study, limit: GpuLimit | None) -> tuple[list[int], str]:
         return [], ""
     if not all(map(allocation.needs_own_gpus, study.trials)):
         return [], ""
-    sizes = sorted({trial.mpi_ranks for trial in study.trials})
+    trials = [*study.trials, *(trial for trial, _ in study.excluded)]
+    sizes = sorted({trial.mpi_ranks for trial in trials})
     skipped = [str(size) for size in sizes if size > limit.ranks]
     if not skipped:
         return [], ""

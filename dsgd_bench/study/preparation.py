@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import problem_parts, throttle
+from msgspec import structs
+
+from dsgd_bench.config import read_study, shipped, sweep
+from dsgd_bench.config.cells import problem_parts, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -48,12 +50,12 @@ def prepare_study(
     pilot: Pilot,
     *,
     fits_job: bool = False,
-    fits_gpus: bool = False,
+    fits_gpus: bool = True,
 ) -> Study:
     """Return a study with its sizes, device, pilot's choices, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
-    `fits_gpus`, so are those of a shipped sweep at which ranks would share a GPU.
+    `fits_gpus`, so are a shipped sweep's default sizes at which ranks would share GPUs.
     Inside an MPI job, this is collective.
 
     Raises
@@ -104,35 +106,48 @@ def _skip_oversized(study: Study, site: Site) -> Study:
     table = study.tables.get("study", {})
     if "zip" in table or study.trials[0].benchmark:
         return study
+    # Some conditions have trials only at the largest size.
+    trials = [*study.trials, *(trial for trial, _ in study.excluded)]
     if "nodes" in table:
         nodes = set(site.rank_nodes) or allocation.batch_allocation(site.machine)
         unit, available = "node", len(nodes)
-        sizes = sorted({trial.nodes for trial in study.trials})
+        sizes = sorted({trial.nodes for trial in trials})
     else:
         # Unlike srun, mpiexec can start more ranks than a batch job has tasks.
         is_srun = Path(site.machine.launcher[0]).name == "srun"
         tasks = allocation.requested_tasks() if is_srun else ()
         unit, available = "rank", len(site.rank_nodes) or sum(tasks)
-        sizes = sorted({trial.mpi_ranks for trial in study.trials})
+        sizes = sorted({trial.mpi_ranks for trial in trials})
     fitting = [size for size in sizes if size <= available]
     skipped = [str(size) for size in sizes if size > available]
     if not (fitting and skipped):
         return study
+    reason = f"this job has only {pluralize(available, unit)}"
     _announce(
-        f"the trials on {join_names(skipped)} {unit}s are skipped, because this job "
-        f"has only {pluralize(available, unit)}"
+        f"the trials on {join_names(skipped)} {unit}s are skipped, because {reason}"
     )
-    return read_study(study, {f"study.{unit}s": fitting})
+    fitted = _with_sizes(study, unit, fitting)
+    if shipped.is_shipped_study(study.path) and not study.has_named_sizes:
+        return fitted
+    subjects = [requests.name_size(size, unit) for size in sizes if size > available]
+    return requests.with_omissions(fitted, subjects, reason)
 
 
 def _fit_to_gpus(study: Study, site: Site, machine: Machine) -> Study:
-    if not (gpu_fit.is_shipped_sweep(study) and gpu_fit.uses_gpus(study)):
+    is_default = gpu_fit.is_shipped_sweep(study) and not study.has_named_sizes
+    if not (is_default and gpu_fit.uses_gpus(study)):
         return study
     sizes, reason = gpu_fit.fit_sizes(study, _find_gpu_limit(study, site, machine))
     if not sizes:
         return study
     _announce(reason)
-    return read_study(study, {"study.ranks": sizes})
+    return _with_sizes(study, "rank", sizes)
+
+
+def _with_sizes(study: Study, unit: str, sizes: Sequence[int]) -> Study:
+    """Return a study at other sizes, which do not count as named by the user."""
+    tables = sweep.merge(study.tables, {"study": {f"{unit}s": list(sizes)}})
+    return read_study(structs.replace(study, tables=tables))
 
 
 def _find_gpu_limit(

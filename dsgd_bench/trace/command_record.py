@@ -22,6 +22,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.trial import Study, Trial
 
 RECORD_FILE = "commands.json"
@@ -78,6 +79,8 @@ class Command(Struct, frozen=True):
         Whether the command was a call of the Python interface.
     hides_confirmations : bool
         Whether the entry is from format 2, which stored no `ConfirmationRecord`.
+    omissions : tuple of Omission
+        The requested values that have no trial.
     """
 
     configurations: tuple[Configuration, ...]
@@ -87,6 +90,7 @@ class Command(Struct, frozen=True):
     is_round: bool = False
     is_call: bool = False
     hides_confirmations: bool = False
+    omissions: tuple[Omission, ...] = ()
 
     @property
     def is_simulated(self) -> bool:
@@ -219,6 +223,7 @@ def add(
         # Any other line could not be pasted, and need not be valid UTF-8.
         line=line if line.isprintable() else "",
         is_call=is_call,
+        omissions=study.omissions,
     )
     if adds_repeats(study) and _find_origin(entry, commands) is not None:
         entry = structs.replace(entry, is_round=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
-from dsgd_bench.analysis.labels import OBSOLETE_KEY
+from dsgd_bench.analysis.labels import CONDITION_KEY, OBSOLETE_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.selection.rules import (
     Candidate,
@@ -19,8 +19,11 @@ from dsgd_bench.analysis.selection.rules import (
 )
 from dsgd_bench.analysis.selection.unrecorded import StoredTrial, infer_requests
 from dsgd_bench.config import naming
+from dsgd_bench.config.cells.conditions import CONDITIONS
+from dsgd_bench.config.cells.requests import remove_fulfilled
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import command_record, pending
 from dsgd_bench.trace.trials import TrialLocator, read_trial
@@ -71,12 +74,18 @@ class Selection(NamedTuple):
         Id and description of the selected trials that have no folder.
     revised : frozenset of str
         Those of `left_out` that differ only in the settings of their algorithm.
+    omissions : tuple of Omission
+        The values that the command has requested, but that no selected trial has.
+    described : mapping of str to TrialInfo
+        Each recorded trial by its id, as the latest command that has it describes it.
     """
 
     left_out: frozenset[str]
     without_run: tuple[AbsentTrial, ...]
     missing: dict[str, str]
     revised: frozenset[str] = frozenset()
+    omissions: tuple[Omission, ...] = ()
+    described: Mapping[str, TrialInfo] = {}
 
 
 def select_in_folder(
@@ -117,7 +126,7 @@ def select_in_folder(
 
     def describe(trial: Trial) -> Candidate:
         info = trial_info(trial, study)
-        known[info.id] = trial
+        known.setdefault(info.id, trial)
         if info.id in runs:
             info = replace(info, nodes=runs[info.id].trial.nodes)
         state = progress.get(info.id, Progress.UNLISTED)
@@ -143,7 +152,28 @@ def select_in_folder(
     left_out = frozenset(known.keys() - selected.keys())
     with_runs = [request for request in requests if request.has_run]
     revised = list_revised(with_runs) if left_out and with_runs else set()
-    return Selection(left_out, tuple(without_run), missing, left_out & revised)
+    named = [*with_runs, *requests][0].omissions if requests else ()
+    omissions = remove_fulfilled(named, (known[name] for name in selected))
+    described = {x.trial.id: x.trial for old in requests[::-1] for x in old.candidates}
+    return Selection(
+        left_out,
+        tuple(without_run),
+        missing,
+        left_out & revised,
+        tuple(omissions),
+        described,
+    )
+
+
+def rename_condition(run: RunMetrics, described: Mapping[str, TrialInfo]) -> RunMetrics:
+    """Return a run with the name that the latest command gives its condition."""
+    latest, cell = described.get(run.trial.id), run.trial.cell
+    if latest is None or CONDITIONS not in (cell.table, latest.cell.table):
+        return run
+    factors = {k: v for k, v in run.trial.factors.items() if k != CONDITION_KEY}
+    if CONDITION_KEY in latest.factors:
+        factors[CONDITION_KEY] = latest.factors[CONDITION_KEY]
+    return replace(run, trial=replace(run.trial, cell=latest.cell, factors=factors))
 
 
 def _select_runs(
@@ -232,7 +262,13 @@ def _read_requests(
         if candidates := [describe(trial) for trial in trials]:
             joins = viewpoint.joins_slowdowns and command.is_call
             requests.append(
-                Request(candidates, command.settings, command.zipped, joins)
+                Request(
+                    candidates,
+                    command.settings,
+                    command.zipped,
+                    joins,
+                    command.omissions,
+                )
             )
     for index, request in enumerate(requests):
         if viewpoint.own_ids <= {x.trial.id for x in request.candidates}:

@@ -15,6 +15,7 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config import problem_rule
 from dsgd_bench.spec import communication
+from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.own_batch import REPLACED_KEYS, list_replaced_keys
 
@@ -111,6 +112,7 @@ class Request:
     settings: Mapping[str, str] = field(default_factory=dict)
     zipped: tuple[str, ...] = ()
     joins_slowdowns: bool = False
+    omissions: tuple[Omission, ...] = ()
 
     @property
     def has_run(self) -> bool:

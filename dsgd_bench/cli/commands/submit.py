@@ -161,9 +161,8 @@ def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission
     if warn:
         print_data_assumptions(study)
     machine_file, results = shipped.machine_file(arguments.machine), arguments.results
-    submission = Submission(
-        study, tuple(arguments.set), machine, machine_file, results.resolve()
-    )
+    changes = (*arguments.set, *arguments.fitted_sizes)
+    submission = Submission(study, changes, machine, machine_file, results.resolve())
     for warning in submit.check_sizes(submission):
         if warn:
             printing.print_stderr(f"dsgd-bench: warning: {warning}")

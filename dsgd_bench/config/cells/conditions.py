@@ -6,7 +6,7 @@ table of ``[conditions]`` changes the undisturbed configurations in any other wa
 
 import math
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from msgspec import structs
 
@@ -17,14 +17,15 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.slowdowns.facts import slowdown_facts
+from dsgd_bench.slowdowns.kinds import NoSlowdown
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.cell import CellSpec
 from dsgd_bench.spec.forms import LargeMessagesSpec
-from dsgd_bench.spec.trial import SlowdownSpec, Trial, format_bit_rate
+from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec, Trial, format_bit_rate
 
 LARGE_MESSAGES, CONDITIONS = "large_messages", "conditions"
 
-LARGE_MESSAGES_NAME = "large messages"
+LARGE_MESSAGES_NAME, SLOW_LINKS_NAME = "large messages", "slow links"
 
 SIZE_KEYS = (("compute", "parameters"), ("network", "wire_bytes"))
 """Keys that give all trials a message size, and so replace the default condition."""
@@ -33,6 +34,9 @@ CONDITION_KEYS = ("problem.shards", "compute", "slowdown", "failures")
 """The keys that a table of ``[conditions]`` may set; the others choose the sources."""
 
 MAX_NAME_LENGTH = 60
+
+MAX_CONDITIONS = 500
+"""The most named conditions and link rates of a study; each has its own forms."""
 
 Excluded = tuple[Trial, str]
 
@@ -45,54 +49,99 @@ class DerivedCondition(NamedTuple):
 
 
 class FurtherConditions(NamedTuple):
-    """The tables from which a study derives conditions; see `read_further`."""
+    """The tables from which a study derives conditions; see `read_further`.
+
+    The conditions are derived from the study's `base`: its ``undisturbed`` trials, or
+    else those with only slow ``links``, or else undisturbed ones that are ``added``.
+    """
 
     large: LargeMessagesSpec | None
     named: Sequence[DerivedCondition]
     has_own_size: bool
     is_frozen: bool
+    base: Literal["undisturbed", "links", "added"]
+
+    @property
+    def count(self) -> int:
+        """The number of conditions that the study names."""
+        if self.large is None:
+            return len(self.named)
+        return len(self.named) + len(self.large.listed_rates) + self._has_named_default
+
+    @property
+    def _has_named_default(self) -> bool:
+        large = self.large
+        return bool(large and large.has_default and (large.keep_default or large.alone))
+
+    def with_base(self, tables: Table) -> Table:
+        """Return a study's tables with the slowdown from which conditions derive."""
+        if self.base != "added":
+            return tables
+        entries = _as_list(tables["slowdown"])
+        return tables | {"slowdown": [*entries, {"kind": "none"}]}
 
     def derive(self, plain: Trial) -> list[DerivedCondition]:
         """Return the conditions that follow from a configuration's trial."""
         communicates = plain.ranks > 1 and not ALGORITHMS[plain.algorithm.kind].control
-        if not (is_undisturbed(plain) and communicates):
+        if not (self._is_base(plain) and communicates):
             return []
         large = self._derive_large_messages(plain, self.large) if self.large else ()
         return [*large, *self.named]
 
     def omits(self, plain: Trial) -> bool:
         """Return whether a configuration serves only to derive others from it."""
-        return bool(self.large and self.large.alone) and is_undisturbed(plain)
+        is_alone = self.base == "added" or bool(self.large and self.large.alone)
+        return is_alone and self._is_base(plain)
+
+    def _is_base(self, plain: Trial) -> bool:
+        if self.base == "links":
+            return plain.slowdown.kind == "none"
+        return is_undisturbed(plain)
 
     def _derive_large_messages(
         self, plain: Trial, options: LargeMessagesSpec
     ) -> Iterator[DerivedCondition]:
-        is_emulated = plain.compute.mode == "emulated"
-        has_ballast = is_emulated and not self.has_own_size
-        size = {"parameters": options.parameters, "seconds": options.seconds}
+        has_ballast = plain.compute.mode == "emulated" and not self.has_own_size
+        seconds = options.seconds or plain.compute.seconds
+        size = {"parameters": options.parameters, "seconds": seconds}
         ballast: Table = {"compute": size} if has_ballast else {}
-        rates = options.listed_rates
-        if options.has_default and has_ballast:
-            links = _throttle(options.default_rate) if options.throttled else {}
+        links, rates = plain.slowdown.links, options.listed_rates
+        has_default = self._has_named_default or (
+            options.has_default and self.base == "undisturbed"
+        )
+        if has_default and has_ballast and not links.label:
+            throttle = _throttle(options.default_rate) if options.throttled else {}
             cell = CellSpec(LARGE_MESSAGES_NAME, "large_messages")
-            yield DerivedCondition(ballast | links, cell)
-        elif options.has_default and options.throttled is not False:
+            yield DerivedCondition(ballast | throttle, cell)
+        elif has_default and has_ballast:  # the study's links replace the throttle
+            rates = (links.bandwidth, *rates)
+        elif has_default and options.throttled is not False:
             # Without a throttle, the model's own messages make no further condition.
             is_emulated_size = plain.compute.parameters or (
                 plain.network and plain.network.wire_bytes
             )
             if not (is_emulated_size or self.is_frozen):
-                rates = (options.default_rate, *rates)
+                rates = (links.bandwidth or options.default_rate, *rates)
         for rate in rates:
-            name = f"{LARGE_MESSAGES_NAME} at {format_bit_rate(rate)}"
+            name = _name_large_messages(structs.replace(links, bandwidth=rate))
             cell = CellSpec(
                 name if has_ballast else "", "large_messages", addition="condition"
             )
             yield DerivedCondition(ballast | _throttle(rate), cell)
 
 
+def _name_large_messages(links: SlowLinksSpec) -> str:
+    if links == SlowLinksSpec(bandwidth=links.bandwidth):
+        return f"{LARGE_MESSAGES_NAME} at {format_bit_rate(links.bandwidth)}"
+    return f"{LARGE_MESSAGES_NAME}, {links.label}"
+
+
 def _throttle(rate: float) -> Table:
     return {"slowdown": {"links": {"bandwidth": rate}}}
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
 
 
 def is_undisturbed(trial: Trial) -> bool:
@@ -145,19 +194,43 @@ def read_further(tables: Table) -> FurtherConditions:
         raise ConfigError(
             f'{CONDITIONS} must have named tables: write [{CONDITIONS}."NAME"]'
         )
-    form_options = forms.read_options(tables)
-    return FurtherConditions(
-        read_options(tables),
+    large, form_options = read_options(tables), forms.read_options(tables)
+    count = len(named) + (len(large.listed_rates) if large else 0)
+    if count > MAX_CONDITIONS:
+        raise ConfigError(
+            f"the study has {count:,} conditions and link rates, but the limit is "
+            f"{MAX_CONDITIONS}: name fewer, or split the study"
+        )
+    further = FurtherConditions(
+        large,
         [_read_condition(name, changes) for name, changes in named.items()],
         has_own_size=_writes_size(tables)
         or bool(form_options and form_options.large_problem),
         is_frozen=not protocols.takes_additions(tables),
+        base="undisturbed",
     )
+    return further._replace(base=_find_base(tables)) if further.count else further
+
+
+def _find_base(tables: Table) -> Literal["undisturbed", "links", "added"]:
+    base: Literal["links", "added"] = "added"
+    for entry in _as_list(tables.get("slowdown", {})):
+        if not isinstance(entry, dict):
+            return "undisturbed"  # the expansion reports it
+        if "none" not in _as_list(entry.get("kind", "none")):
+            continue
+        for links in _as_list(entry.get("links", {})):
+            values = links if isinstance(links, dict) else {}
+            if all(0 in _as_list(values.get(x, 0)) for x in ("seconds", "bandwidth")):
+                return "undisturbed"
+        base = "links"
+    return base
 
 
 def _read_condition(name: str, changes: Table) -> DerivedCondition:
     where = f"the condition {name!r:.80}"
-    if not (0 < len(name) <= MAX_NAME_LENGTH and name.isprintable()) or "," in name:
+    is_text = name.strip() and name.isprintable() and "," not in name
+    if not is_text or len(name) > MAX_NAME_LENGTH:
         raise ConfigError(
             f"{where} needs another name: use 1 to {MAX_NAME_LENGTH} printable "
             "characters without a comma"
@@ -178,31 +251,35 @@ def select_by_overrides(tables: Table, overrides: Table) -> Table:
     """Return overridden tables in which no form or condition defeats an override.
 
     Overrides that name one algorithm, or slowdowns, get exactly these. Several
-    algorithms run as they are named, and in their forms. A gradient time holds for
-    large messages too.
+    algorithms run as they are named, and in their forms. Named conditions and link
+    rates stay unless slowdowns are named. Large messages take a given gradient time.
     """
     given = dict(sweep.leaves(overrides))
+    large = tables.get(LARGE_MESSAGES)
+    is_listed = isinstance(large, dict) and isinstance(large.get("bandwidth"), list)
+    # --slowdowns has kept the table only if it names a link.
+    is_named = is_listed or ("axes", "slowdowns") in given
     dropped = set()
     kinds = given.get(("algorithm", "kind"), [])
     if forms.FORMS not in overrides:
         if not isinstance(kinds, list) or len(kinds) == 1:
-            dropped |= {forms.FORMS, LARGE_MESSAGES, CONDITIONS}
+            dropped |= {forms.FORMS} if is_named else {forms.FORMS, LARGE_MESSAGES}
         elif kinds and isinstance(tables.get(forms.FORMS), dict):
             scope = "all" if LARGE_MESSAGES in overrides else "slowdowns"
             tables = sweep.merge(tables, {forms.FORMS: {"plain": scope}})
     if ("slowdown", "kind") in given:
         dropped |= {LARGE_MESSAGES, CONDITIONS}
     dropped -= overrides.keys()
-    if ("axes", "slowdowns") in given:  # it has kept the table only if it names a link
-        dropped.discard(LARGE_MESSAGES)
     if "search" not in tables:  # a tuned study has its forms as algorithm tables
         tables = {key: table for key, table in tables.items() if key not in dropped}
     seconds = given.get(("compute", "seconds"))
     if LARGE_MESSAGES not in tables or (LARGE_MESSAGES, "seconds") in given:
         return tables
-    if isinstance(seconds, list):
-        return tables | {LARGE_MESSAGES: {"parameters": 0}}
-    if isinstance(seconds, int | float) and 0 < seconds < math.inf:
+    if isinstance(seconds, list) and is_named:
+        tables = sweep.merge(tables, {LARGE_MESSAGES: {"seconds": 0}})
+    elif isinstance(seconds, list):
+        tables = tables | {LARGE_MESSAGES: {"parameters": 0}}
+    elif isinstance(seconds, int | float) and 0 < seconds < math.inf:
         tables = sweep.merge(tables, {LARGE_MESSAGES: {"seconds": seconds}})
     return tables
 
@@ -211,6 +288,23 @@ def with_name(trial: Trial) -> Trial:
     """Return a trial whose condition is named after its slowdown, if it has no name."""
     name = trial.cell.condition or naming.name_condition(trial)
     return structs.replace(trial, cell=structs.replace(trial.cell, condition=name))
+
+
+def check_names(trials: Sequence[Trial]) -> None:
+    """Raise a `ConfigError` if a named condition has another column's name."""
+    taken = {NoSlowdown.display_name}
+    for trial in trials:
+        if trial.cell.table != CONDITIONS:
+            name = trial.cell.condition
+            taken |= {name, name + naming.describe_mean_delay(trial.slowdown)}
+            if name == LARGE_MESSAGES_NAME:
+                taken.add(SLOW_LINKS_NAME)
+    for trial in trials:
+        if trial.cell.table == CONDITIONS and trial.cell.condition.strip() in taken:
+            raise ConfigError(
+                f"the condition {trial.cell.condition!r} has the name of another "
+                "column: rename it"
+            )
 
 
 def keep_largest(trials: Sequence[Trial]) -> tuple[list[Trial], list[Excluded]]:

@@ -1,4 +1,4 @@
-"""A sweep over problems or optimizers, split so that each has its own sources.
+"""A sweep over problems, split so that each has its own sources.
 
 Each part is expanded and piloted as if it were the whole study, so a second problem
 changes no trial of the first.
@@ -85,11 +85,11 @@ def _find_splitting_protocol(tables: Table) -> protocols.Protocol | None:
 
 
 def _expand(tables: Table) -> list[Table]:
-    """Return one study for each problem and kind of optimizer, unless one is zipped."""
+    """Return one study for each problem, unless one of its keys is zipped.
+
+    Optimizers share a part, because an answer ranks them on one target.
+    """
     swept = {name: tables[name] for name in ("problem",) if name in tables}
-    optimizer = tables.get("optimizer")
-    if isinstance(optimizer, dict) and "kind" in optimizer:
-        swept["optimizer"] = {"kind": optimizer["kind"]}
     sweep.check_count(sweep.count_alternatives(swept), "its lists of tables")
     parts: list[Table] = []
     for choice in sweep.alternatives(swept):
@@ -97,10 +97,7 @@ def _expand(tables: Table) -> list[Table]:
         if any(_is_zipped(path, tables) for path in axes):
             return [tables]
         for values in sweep.expand(choice, sweep.dimensions(axes, [])):
-            part = tables | values
-            if "optimizer" in values:
-                part["optimizer"] = tables["optimizer"] | values["optimizer"]
-            parts.append(part)
+            parts.append(tables | values)
             sweep.check_count(len(parts), "problem")
     return parts
 

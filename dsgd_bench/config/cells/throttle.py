@@ -34,12 +34,13 @@ def with_throttle(
     for position, trial in enumerate(throttled.trials):
         if _follows_hosts(trial) and (trial.algorithm.kind, trial.seed) in rows:
             trials.insert(position, trial)
-    return structs.replace(throttled, trials=tuple(trials))
+    return structs.replace(throttled, trials=tuple(trials), omissions=study.omissions)
 
 
 def _follows_hosts(trial: Trial) -> bool:
     """Return whether a trial has the one condition that is not always throttled."""
-    return trial.cell.condition == conditions.LARGE_MESSAGES_NAME
+    is_large = trial.cell.table == conditions.LARGE_MESSAGES
+    return is_large and trial.cell.condition == conditions.LARGE_MESSAGES_NAME
 
 
 def _has_one_host(

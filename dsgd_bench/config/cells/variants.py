@@ -7,6 +7,7 @@ from msgspec import structs
 
 from dsgd_bench.config import sweep, tuned
 from dsgd_bench.config.cells import conditions, forms, node_forms, protocols
+from dsgd_bench.config.cells.requests import Expansion
 from dsgd_bench.config.exclusions import Exclusion, find_exclusion_reason
 from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.config.sweep import Table
@@ -22,20 +23,24 @@ Build = Callable[[Table], Trial]
 class Variants:
     """A study's ``[forms]``, its further conditions, and its protocol.
 
-    `layout` is None if the study has no forms with one worker per node.
+    `layout` is None if the study has no forms with one worker per node. `expansion`
+    receives the trials that were considered.
     """
 
     options: FormsSpec | None
     further: conditions.FurtherConditions
     protocol: protocols.Protocol | None
     layout: NodeLayout | None
+    expansion: Expansion
 
     @classmethod
-    def read(cls, tables: Table, layout: NodeLayout) -> "Variants":
+    def read(
+        cls, tables: Table, layout: NodeLayout, expansion: Expansion
+    ) -> "Variants":
         """Read them from a study's tables, or raise a `ConfigError`."""
         options, further = forms.read_options(tables), conditions.read_further(tables)
         grouping = layout if node_forms.are_allowed(tables) else None
-        return cls(options, further, protocols.find(tables), grouping)
+        return cls(options, further, protocols.find(tables), grouping, expansion)
 
     def list_trials(
         self,
@@ -46,16 +51,21 @@ class Variants:
     ) -> Iterator[Trial]:
         """Yield a configuration's first trial in each condition and form.
 
-        The user has not asked for each form or for large messages, so an impossible one
-        is left out. An algorithm that is excluded, or has been tuned, gets no forms.
+        An impossible form is left out, and so are impossible large messages, with their
+        reason. An algorithm that is excluded, or has been tuned, gets no forms.
         """
         written = build(table)
+        self.expansion.built.append(written)
         cells = [] if self.further.omits(written) else [(table, written)]
         for changes, cell in self.further.derive(written):
             derived = sweep.merge(table, changes)
             trial = structs.replace(build(derived), cell=cell)
-            if cell.table == conditions.CONDITIONS or _is_possible(trial):
+            self.expansion.built.append(trial)
+            obstacle = cell.table != conditions.CONDITIONS and _find_obstacle(trial)
+            if not obstacle:
                 cells.append((derived, trial))
+            elif not find_exclusion_reason(trial, exclusions):
+                self.expansion.impossible.append((trial, obstacle))
         is_tuned = scope.when or scope.record
         for condition, plain in cells:
             if self.options and not (
@@ -76,7 +86,7 @@ class Variants:
             trial = build(table | {"algorithm": form.algorithm})
             own_cell = structs.replace(cell, addition=cell.addition or form.addition)
             trial = structs.replace(trial, cell=own_cell)
-            if trial == plain or _is_possible(trial):
+            if trial == plain or not _find_obstacle(trial):
                 trials.append(trial)
         return trials or [plain]
 
@@ -98,7 +108,11 @@ class Variants:
         has_variants = self.options or self.further.large or self.further.named
         if (has_variants or self.protocol) and not self.further.is_frozen:
             trials = conditions.without_idle_slowdowns(trials, excluded)
-        return list(map(conditions.with_name, trials) if has_variants else trials)
+        if has_variants:
+            trials = list(map(conditions.with_name, trials))
+        if self.further.named:
+            conditions.check_names(trials)
+        return list(trials)
 
 
 def choose_owner(first: Trial, second: Trial) -> Trial:
@@ -111,9 +125,10 @@ def choose_owner(first: Trial, second: Trial) -> Trial:
     return min(second, first, key=count_derivations)
 
 
-def _is_possible(trial: Trial) -> bool:
+def _find_obstacle(trial: Trial) -> str:
+    """Return why a trial cannot run, without the remedy for a written one."""
     try:
         check_trial(trial)
-    except ConfigError:
-        return False
-    return True
+    except ConfigError as error:
+        return str(error).partition(": ")[0]
+    return ""

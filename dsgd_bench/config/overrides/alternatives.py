@@ -56,6 +56,27 @@ def without_foreign_settings(tables: Table, overrides: Table) -> Table:
     return tables
 
 
+def with_own_delays(tables: Table, before: Table, overrides: Table) -> Table:
+    """Return overridden `tables` whose random delays have their factor of `before`.
+
+    Beside a straggler, ``slowdown.factor`` means that straggler's factor.
+    """
+    changed, entries = overrides.get("slowdown"), _as_list(before.get("slowdown"))
+    is_valid = all(isinstance(table, dict) for table in (changed, *entries))
+    if not is_valid or "size" in tables:  # a benchmark's names include the factor
+        return tables
+    kinds = {str(kind) for entry in entries for kind in _kinds_of(entry)}
+    others = kinds - {"heavy-tailed"}
+    has_straggler = any("factor" in _settings_of("slowdown", kind) for kind in others)
+    if not (changed and "factor" in changed and has_straggler) or "kind" in changed:
+        return tables
+    restored = []
+    for entry, table in zip(entries, _as_list(tables["slowdown"]), strict=True):
+        is_delay = _kinds_of(entry) == ["heavy-tailed"] and "factor" in entry
+        restored.append(table | {"factor": entry["factor"]} if is_delay else table)
+    return tables | {"slowdown": restored if restored[1:] else restored[0]}
+
+
 def _split(entry: Table, foreign: dict[str, set[str]]) -> list[Table]:
     """Return a table, or one for each of its kinds without their `foreign` keys."""
     if not any(foreign[str(kind)] & entry.keys() for kind in _kinds_of(entry)):

@@ -4,8 +4,6 @@ They become ordinary tables before any other override applies. An algorithm or a
 slowdown that the study has keeps its tables, and therefore its trials.
 """
 
-import re
-from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from typing import Any
 
@@ -15,21 +13,16 @@ from dsgd_bench.algorithms import ALGORITHMS, BALANCED, BASELINE
 from dsgd_bench.config import sweep
 from dsgd_bench.config.cells.conditions import CONDITIONS, LARGE_MESSAGES
 from dsgd_bench.config.cells.forms import FORMS
+from dsgd_bench.config.overrides import slowdown_names
+from dsgd_bench.config.overrides.slowdown_names import DELAYS, LARGE, NONE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import KINDS
-from dsgd_bench.spec import argument_types, schema
-from dsgd_bench.spec.ranges import SlowdownFactor
+from dsgd_bench.spec import schema
+from dsgd_bench.spec.trial import SlowdownSpec
 
 AXES = "axes"
-
-NONE, DELAYS, LARGE = "none", "delays", "large-messages"
-
-SLOWDOWN_SYNTAX = (
-    f"{NONE}, a straggler's factor such as 4x, {DELAYS}, {LARGE}, or a link rate such "
-    "as 1Gbit"
-)
 
 STRAGGLER: Table = {"kind": "constant", "ranks": [0]}
 RANDOM_DELAYS: Table = {"kind": "heavy-tailed", "factor": 2, "alpha": 3.0}
@@ -38,9 +31,8 @@ RANDOM_DELAYS: Table = {"kind": "heavy-tailed", "factor": 2, "alpha": 3.0}
 MIN_LONG_FACTOR = 10
 """Factor from which a straggler runs only at the largest size."""
 
-_FACTOR = re.compile(r"(\d+(?:\.\d+)?)[xX\N{MULTIPLICATION SIGN}]")
-_DURATION = re.compile(r"[\d.]+ ?[mun]?s")
-_RATE = re.compile(r"\d[\d.eE+_-]* ?[A-Za-z/]*[A-Za-z]")
+MIN_DELAY_ALPHA = 1.5
+"""Below this tail index, the cap on a delay would noticeably lower the mean."""
 
 
 class AxesSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -67,11 +59,18 @@ def select(tables: Table, overrides: Table) -> Table:
         if _lacks_balancing(tables, overrides):
             tables = _add_balancing(tables)
     if axes.slowdowns:
-        has_factor = any(_FACTOR.fullmatch(name) for name in axes.slowdowns)
-        keys = ["kind", "factor"] if has_factor else ["kind"]
-        _reject_override(overrides, "--slowdowns", "slowdown", keys)
-        tables = _select_slowdowns(tables, axes.slowdowns)
+        _reject_override(overrides, "--slowdowns", "slowdown", ["kind"])
+        tables = _select_slowdowns(tables, overrides, axes.slowdowns)
     return tables
+
+
+def list_named_kinds(overrides: Table) -> set[str]:
+    """Return the algorithms that valid overrides name."""
+    kinds = set(map(_find_kind, overrides.get(AXES, {}).get("algorithms", ())))
+    for section, key in ("algorithm", "kind"), ("benchmark", "add"):
+        for table in _list_tables(overrides, section):
+            kinds.update(x for x in _as_list(table.get(key)) if isinstance(x, str))
+    return kinds
 
 
 def without_axes(override: Table) -> Table:
@@ -103,7 +102,10 @@ def _as_list(value: Any) -> list[Any]:
 
 
 def _select_algorithms(tables: Table, names: Sequence[str]) -> Table:
-    """Keep the named rows, every form of all-reduce, and the control."""
+    """Keep the named rows, every form of all-reduce, and the control.
+
+    A form of the study stands for its row, unless both are named.
+    """
     rows = dict.fromkeys([BASELINE, *map(_find_kind, names)])
     selected, covered = [], set()
     for entry in _list_tables(tables, "algorithm"):
@@ -112,7 +114,7 @@ def _select_algorithms(tables: Table, names: Sequence[str]) -> Table:
             own_rows = _list_rows(kind)
             if _is_always_kept(kind) or not own_rows.isdisjoint(rows):
                 kinds.append(kind)
-                covered |= own_rows
+                covered |= {ALGORITHMS.current_name(kind)} & rows.keys() or own_rows
         if kinds:
             selected.append(entry | {"kind": kinds if kinds[1:] else kinds[0]})
     selected += [_build_table(kind) for kind in rows if kind not in covered]
@@ -183,75 +185,70 @@ def _is_always_kept(kind: str) -> bool:
     return ALGORITHMS[kind].balances or ALGORITHMS[kind].control
 
 
-def _select_slowdowns(tables: Table, names: Sequence[str]) -> Table:
-    keywords, factors, rates = _read_slowdowns(names)
-    entries = _list_tables(tables, "slowdown")
+def _select_slowdowns(tables: Table, overrides: Table, names: Sequence[str]) -> Table:
+    entries, changed = _list_tables(tables, "slowdown"), overrides.get("slowdown", {})
+    conditions = sweep.merge(tables.get(CONDITIONS), overrides.get(CONDITIONS, {}))
+    chosen = slowdown_names.read_names(
+        names,
+        [sweep.merge(entry, changed) if changed else entry for entry in entries],
+        conditions if isinstance(conditions, dict) else (),
+    )
+    if chosen.factors or chosen.delays:
+        _reject_override(overrides, "--slowdowns", "slowdown", ["factor"])
+
     selected: list[Table] = []
     long_trials: list[Table] = []
-    if NONE in keywords or LARGE in keywords or rates:
+    if chosen.keywords & {NONE, LARGE} or chosen.rates:
         selected.append({"kind": "none"})
-    if factors:
+    if factors := sorted(chosen.factors):
         stragglers = _find_tables(entries, STRAGGLER)
         selected += [entry | {"factor": factors} for entry in stragglers]
     if long_factors := [factor for factor in factors if factor >= MIN_LONG_FACTOR]:
         long_trials.append({"slowdown": {"factor": long_factors}})
-    if DELAYS in keywords:
-        selected += _find_tables(entries, RANDOM_DELAYS)
+    for entry in _find_tables(entries, RANDOM_DELAYS):
+        if DELAYS in chosen.keywords:
+            selected.append(entry)
+        if chosen.delays:
+            selected.append(_with_mean_delays(entry, changed, sorted(chosen.delays)))
+    if DELAYS in chosen.keywords or chosen.delays:
         long_trials.append({"slowdown": {"kind": RANDOM_DELAYS["kind"]}})
     rules = list(_list_tables(tables, "exclude"))
     if long_trials:
         reason = "the long trials run only at the largest size"
         rules.append({"when": long_trials, "keep_largest": True, "reason": reason})
-    tables = tables | {"slowdown": selected, "exclude": rules}
-    return _select_links(tables, keywords, rates)
+    tables = tables | {"slowdown": [*selected, *chosen.tables], "exclude": rules}
+    return _select_further(tables, chosen, has_links="links" in changed)
 
 
-def _select_links(tables: Table, keywords: set[str], rates: Sequence[float]) -> Table:
+def _with_mean_delays(entry: Table, changed: Table, means: Sequence[float]) -> Table:
+    """Return a table of random delays, whose mean is (factor - 1) / (alpha - 1)."""
+    alpha = (entry | changed).get("alpha", SlowdownSpec().alpha)
+    if not (isinstance(alpha, int | float) and alpha >= MIN_DELAY_ALPHA):
+        raise ConfigError(
+            f"--slowdowns: a mean delay needs one slowdown.alpha of at least "
+            f"{MIN_DELAY_ALPHA}: set it to 3, or give {DELAYS} and slowdown.factor"
+        )
+    return entry | {"factor": [round(1 + mean * (alpha - 1), 9) for mean in means]}
+
+
+def _select_further(
+    tables: Table, chosen: slowdown_names.Selection, *, has_links: bool
+) -> Table:
+    """Keep only the named conditions and large messages."""
     further = LARGE_MESSAGES, CONDITIONS
     selected = {name: table for name, table in tables.items() if name not in further}
-    if not (LARGE in keywords or rates):
+    if chosen.conditions:
+        written = tables.get(CONDITIONS, {}).items()
+        selected[CONDITIONS] = {k: v for k, v in written if k in chosen.conditions}
+    if not (LARGE in chosen.keywords or chosen.rates):
         return selected
-    changes: Table = {} if NONE in keywords else {"alone": True}
-    if rates:
-        changes |= {"bandwidth": list(rates), "keep_default": LARGE in keywords}
-    return selected | {LARGE_MESSAGES: sweep.merge(tables.get(LARGE_MESSAGES), changes)}
-
-
-def _read_slowdowns(names: Sequence[str]) -> tuple[set[str], list[float], list[float]]:
-    """Return the keywords among the names, the factors and the link rates."""
-    keywords, factors, rates = set[str](), list[float](), list[float]()
-    known = {schema.fold_name(word): word for word in (NONE, DELAYS, LARGE)}
-    known |= {"noslowdown": NONE, "randomdelays": DELAYS}  # as the answer prints them
-    for name in names:
-        subject = f"--slowdowns: {name!r:.40}"
-        if keyword := known.get(schema.fold_name(name)):
-            keywords.add(keyword)
-        elif match := _FACTOR.fullmatch(name):
-            factor = schema.read_value(float(match[1]), SlowdownFactor, subject)
-            if factor == 1:
-                keywords.add(NONE)
-            else:
-                factors.append(factor)
-        elif _DURATION.fullmatch(name):
-            raise ConfigError(
-                f"{subject} is a time, not a slowdown: give {SLOWDOWN_SYNTAX}; for a "
-                "link's latency, use --set slowdown.links.seconds"
-            )
-        elif _RATE.fullmatch(name):
-            try:
-                rates.append(argument_types.parse_bandwidth(name))
-            except ArgumentTypeError as error:
-                raise ConfigError(
-                    f"--slowdowns: {error}; a slowdown is {SLOWDOWN_SYNTAX}"
-                ) from None
-        else:
-            factor_name = f"{name.lstrip('xX')}x"
-            hint = factor_name if _FACTOR.fullmatch(factor_name) else ""
-            suggestion = schema.did_you_mean(name, (NONE, DELAYS, LARGE), hint)
-            raise ConfigError(
-                f"{subject}{suggestion} is not a slowdown: give {SLOWDOWN_SYNTAX}"
-            )
-    return keywords, sorted(set(factors)), sorted(set(rates))
+    changes: Table = {} if NONE in chosen.keywords else {"alone": True}
+    large = sweep.merge(tables.get(LARGE_MESSAGES), changes)
+    if chosen.rates:
+        large["bandwidth"] = sorted(chosen.rates)
+    if chosen.rates or has_links or isinstance(large.get("bandwidth"), list):
+        large["keep_default"] = LARGE in chosen.keywords
+    return selected | {LARGE_MESSAGES: large}
 
 
 def _find_tables(entries: Sequence[Table], default: Table) -> list[Table]:

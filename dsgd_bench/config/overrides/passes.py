@@ -10,8 +10,8 @@ has written, and the merge overwrites these or copies an override into every tab
 5. ``algorithm.kind`` selects tables, so that each kind keeps its own settings.
 6. ``slowdown.kind`` does so too.
 
-Pass 7 merges the overrides, after those that a model's options imply. The others need
-the merged tables.
+Pass 7 merges the overrides, after those that they imply: a model's, and the default
+network. Random delays keep their own factor. The other passes need the merged tables.
 
 8. ``--add`` appends algorithms, which pass 5 would have dropped.
 9. Plug-ins and files are pinned, including the added ones. Pass 10 looks them up.
@@ -42,9 +42,11 @@ from dsgd_bench.config.overrides import (
 )
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.shipped import is_shipped_study
+from dsgd_bench.config.study_keys import NETWORK
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
+from dsgd_bench.spec.network import DEFAULT_PRESET
 
 
 def apply_overrides(
@@ -61,7 +63,11 @@ def apply_overrides(
     model = model_options.describe_model(tables, given)
     for note in () if environment.launcher_rank() else model.notes:
         printing.print_stderr(f"dsgd-bench: {note}")
-    overrides = sweep.merge(sweep.override({}, model.implied), given)
+    implied = dict(model.implied)
+    network = given.get(NETWORK)
+    if NETWORK not in tables and isinstance(network, dict) and "preset" not in network:
+        implied["network.preset"] = DEFAULT_PRESET
+    overrides = sweep.merge(sweep.override({}, implied), given)
 
     tables = former_names.convert(tables)
     tables = former_names.without_overridden_settings(tables, overrides)
@@ -82,7 +88,8 @@ def apply_overrides(
             replaced_settings.without_algorithm_kind(override) if selected else override
         )
 
-    tables = sweep.override(sweep.override(tables, model.implied), changes, convert)
+    merged = sweep.override(sweep.override(tables, implied), changes, convert)
+    tables = alternatives.with_own_delays(merged, tables, overrides)
 
     tables = alternatives.with_added_algorithms(tables, overrides)
     tables = pin_references(tables, path.parent)

@@ -83,7 +83,7 @@ class Column:
             bandwidth = format_si(read_slow_links(self.trial).bandwidth, "bit/s")
             return f"{self.phrase} ({bandwidth})"
         factors = self.trial.factors
-        if factors.get("slowdown.kind") != "heavy-tailed":
+        if factors.get("slowdown.kind") != "heavy-tailed" or "(mean " in self.phrase:
             return self.phrase
         spec = SlowdownSpec(
             "heavy-tailed",
@@ -136,7 +136,10 @@ def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
             trial.target if has_own_targets else "",
             name,
         ]
-        slowdown = "" if name else slowdowns[trial.slowdown]
+        has_namesake = trial.cell.table == "conditions" and any(
+            further.get(x.id) == name and x.slowdown != trial.slowdown for x in trials
+        )
+        slowdown = slowdowns[trial.slowdown] if has_namesake or not name else ""
         if name == LARGE_MESSAGES_NAME and trial.slowdown != "none":
             is_throttled = trial.slowdown == read_slow_links(trial).label
             slowdown = THROTTLED if is_throttled else slowdowns[trial.slowdown]

@@ -24,14 +24,38 @@ from dsgd_bench.report.export.former_rows import list_first_version_rows
 LATEST = "latest"
 """Stands for the settings that no release in `released_settings.RELEASES` has."""
 
+OPTIMIZER_COLUMNS = (
+    *("optimizer.scaling", "optimizer.lr", "optimizer.momentum", "optimizer.nesterov"),
+    *("optimizer.reference_batch", "measure.target.loss"),
+)
+"""The columns that 0.11.0 added to a sweep of optimizers, by piloting each alone."""
+
 
 def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
     """Return the settings that were searched, or differ and have no standard column."""
     rows = list(rows)
+    columns = _names_by_release(rows)
+    by_optimizer: dict[object, list[TrialInfo]] = {}
+    for trial in (row.trial for row in rows if row.trial.origins):
+        by_optimizer.setdefault(trial.factors.get("optimizer.kind"), []).append(trial)
+    if len(by_optimizer) < 2 or len({row.trial.study for row in rows}) > 1:
+        return columns
+    if any(row.trial.cell.problem for row in rows):  # they may be from 0.11.0
+        moved = set(OPTIMIZER_COLUMNS)
+        for trials in by_optimizer.values():
+            moved -= set(labels.varying_keys([trial.factors for trial in trials]))
+        for release, names in columns.items():
+            columns[release] = [name for name in names if name not in moved]
+    assigned = {*chain.from_iterable(columns.values())}
+    columns[LATEST] += [name for name in OPTIMIZER_COLUMNS if name not in assigned]
+    return columns
+
+
+def _names_by_release(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
     flat = [row for row in rows if not row.trial.cell.is_per_node]
     usual = [row for row in rows if not row.trial.cell.addition]
     if 0 < len(flat) < len(rows):
-        return names_by_release(flat)  # the group size has a standard column
+        return _names_by_release(flat)  # the group size has a standard column
     if len(usual) in (0, len(rows)):
         return _list_released_names(rows)
     columns = _list_released_names(usual)

@@ -142,6 +142,18 @@ def file_stem(*parts: str) -> str:
     return name[:MAX_STEM_LENGTH]
 
 
+def with_unique_paths(plans: Iterable[FigurePlan]) -> Iterator[FigurePlan]:
+    """Add a number to file names that coincide, as for conditions "a b" and "a_b"."""
+    used = set()
+    for plan in plans:
+        path, number = plan.path, 1
+        while path.name.casefold() in used:  # some file systems ignore the case
+            number += 1
+            path = plan.path.with_stem(f"{plan.path.stem}-{number}")
+        used.add(path.name.casefold())
+        yield plan._replace(path=path)
+
+
 def identity(case: Configs) -> Configs:
     """Return `case` unchanged; the data of figures that show a whole case."""
     return case

@@ -60,6 +60,7 @@ from dsgd_bench.report.figures.drawing import (
     FigurePlan,
     RenderedFigure,
     file_stem,
+    with_unique_paths,
 )
 from dsgd_bench.report.figures.key.plans import list_paths, plan_key_figures
 from dsgd_bench.report.figures.released_labels import restore_labels
@@ -196,7 +197,7 @@ def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[Figur
         rows + [c.algorithm for c in configs if not c.is_control]
     )
     has_benchmark = any(isinstance(study, BenchmarkReport) for study in studies)
-    for plan in _plans(studies, folder):
+    for plan in with_unique_paths(_plans(studies, folder)):
         for_phone, records = plan.draw_for_phone, plan.records
         yield plan._replace(
             draw=partial(_draw_with, styles, plan.draw),

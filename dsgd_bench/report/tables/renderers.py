@@ -164,7 +164,8 @@ def _join_rows(table: ReportTable, rows: Sequence[WrappedRow]) -> ReportTable:
 def render_markdown(table: ReportTable) -> str:
     """Return a Markdown pipe table, with units in the headers: "epoch [s]"."""
     headers = [
-        escape.markdown(column.name) + (f" [{column.unit}]" if column.unit else "")
+        escape.markdown(column.name)
+        + (f" [{escape.markdown(column.unit)}]" if column.unit else "")
         for column in table.columns
     ]
     alignments = [":--" if column.left else "--:" for column in table.columns]

@@ -56,6 +56,7 @@ from dsgd_bench.report.warnings import (
     node_forms,
     placement,
     probes,
+    requests,
     resources,
     tuning,
 )
@@ -857,6 +858,8 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "copied": check_duplicates,
     "unreadable": check_unreadable,
     KNOWN_FAULT: _adapt_check(corrections.check_known_faults, "rows"),
+    "left-out": _adapt_check(requests.check_left_out, "collected"),
+    "unreached-rate": _adapt_check(requests.check_link_rates, "rows"),
     "missing": check_missing,
     "unfinished": check_unfinished,
     "unlike-jobs": check_unlike_jobs,

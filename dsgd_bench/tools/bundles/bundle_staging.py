@@ -107,7 +107,11 @@ class StagingFolder:
             if entries:
                 published.append(
                     command_record.Command(
-                        entries, settings, command.zipped, is_call=command.is_call
+                        entries,
+                        settings,
+                        command.zipped,
+                        is_call=command.is_call,
+                        omissions=command.omissions,
                     )
                 )
         if published:

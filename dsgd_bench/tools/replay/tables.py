@@ -14,6 +14,10 @@ from dsgd_bench.tools.replay.whatif import ReplayResults
 MAX_TRUSTED_ERROR = 0.15
 """Relative error of the unchanged replay above which the output warns the user."""
 
+THROTTLE_NOTE = (
+    'The network\'s cost includes the injected slow links, which "no slowdown" keeps.'
+)
+
 
 def epoch_times(results: ReplayResults) -> list[tuple[str, float]]:
     """Return the name and seconds per epoch of the original run and each scenario."""
@@ -65,6 +69,7 @@ def format_results(results: ReplayResults) -> list[str]:
         "",
         "The cost of a cause is the time saved by removing only that cause. Delays",
         "that mask each other are not counted, so the costs do not sum to the epoch.",
+        *([THROTTLE_NOTE] if trace.trial.slowdown.links.label else []),
         "",
         *format_table(worker_rows),
     ]

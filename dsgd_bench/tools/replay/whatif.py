@@ -115,6 +115,7 @@ def analyze_run(
     recorded = RecordedRun(path)
     restored = _workers_of(without_slow, recorded)
     permit_plugins(recorded.trace, run_plugins=run_plugins)
+    is_fitted = network is None and recorded.trace.trial.network is None
     network = network or fit_network(recorded)
 
     @cache
@@ -133,7 +134,7 @@ def analyze_run(
     times = {name: replay_seconds(scenario) for name, scenario in scenarios.items()}
     causes = [
         CauseCost(name, baseline - replay_seconds(scenario))
-        for name, scenario in _candidate_causes(recorded)
+        for name, scenario in _candidate_causes(recorded, is_fitted=is_fitted)
     ]
     causes.sort(key=lambda cause: -cause.seconds)
     waited = [recorded.waited_for(worker) for worker in range(recorded.workers)]
@@ -162,8 +163,14 @@ def _describe_scenario(scenario: ReplayScenario, recorded: RecordedRun) -> str:
     return ", ".join(parts)
 
 
-def _candidate_causes(recorded: RecordedRun) -> list[tuple[str, ReplayScenario]]:
-    """Return each possible cause of lost time, with the change that removes it."""
+def _candidate_causes(
+    recorded: RecordedRun, *, is_fitted: bool
+) -> list[tuple[str, ReplayScenario]]:
+    """Return each possible cause of lost time, with the change that removes it.
+
+    A network that `is_fitted` to throttled transfers may be as slow as the throttle.
+    The throttle then has no cost of its own, and counts as a part of the network.
+    """
     slow = [
         (
             f"{recorded.name_workers([worker])}, {ratio:.3g}x slower",
@@ -173,7 +180,7 @@ def _candidate_causes(recorded: RecordedRun) -> list[tuple[str, ReplayScenario]]
         if ratio > STRAGGLER_THRESHOLD
     ]
     links = recorded.trace.trial.slowdown.links
-    if links.label:
+    if links.label and not is_fitted:
         slow.append((f"slow {links.label}", ReplayScenario(links=False)))
     if recorded.trace.trial.ranks_per_worker > 1:
         slow.append(("transfers within groups", ReplayScenario(keep_group_time=False)))

@@ -28,7 +28,7 @@ CHOICES = {
     "odd size": [3, 5],
     "even size": [2, 4],
     "factors": ["1x", "1.5x", "4x", "10x"],
-    "rates": ["30Mbit", "700Mbit", "40Gbit"],
+    "rates": ["30Mbit", "700Mbit", "8Gbit"],
     "graphs": ["ring", "complete"],
     "hidden": [[32], [8], [12]],
 }

@@ -16,6 +16,7 @@ from unittest import mock
 from dsgd_bench.batch.records import JobRecord
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host.provenance import GitCommit, Provenance
+from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine_profile import MachineProfile
 from dsgd_bench.spec.trial import Trial
@@ -82,6 +83,7 @@ def write_results():
         "record of commands": [
             *files("finished/saving/commands.json"),
             ConfirmationRecord,
+            Omission,
         ],
         "saved model": files("finished/saving/*/model-*"),
         "archive": files("archive.db"),

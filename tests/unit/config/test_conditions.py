@@ -223,7 +223,6 @@ def test_an_invalid_condition_is_rejected(conditions, message):
         "problem.shards.by=dirichlet,even",
         "problem.hidden=[[32], [16]]",
         "problem.batch=2,4",
-        "optimizer.kind=sgd,adamw",
     ],
 )
 def test_a_second_problem_costs_the_first_nothing(sweep):
@@ -250,3 +249,11 @@ def test_each_problem_has_the_trials_that_it_has_alone():
         study = read_sweep("slowdown.kind=none", f"problem.batch={batch}")
         alone |= list_ids(apply_record(study, records[index]).trials)
     assert list_ids(both.trials) == alone
+
+
+def test_optimizers_share_one_pilot_and_its_target():
+    study = read_sweep("slowdown.kind=none", "optimizer.kind=sgd,adamw")
+    assert list(problem_parts.list_unpiloted(study)) == [0]
+    trials = apply_record(study, PilotRecord(0.5, 0.2, 1000)).trials
+    found = {(trial.optimizer.kind, trial.measure.target_loss) for trial in trials}
+    assert found == {("sgd", 0.5), ("adamw", 0.5)}

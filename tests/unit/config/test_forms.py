@@ -124,7 +124,7 @@ def test_only_one_host_is_throttled(machine, allocation, bandwidth):
         "forms=3",
         "forms.accumulation=[]",
         "forms.accumulation=0",
-        "large_messages.seconds=0",
+        "large_messages.seconds=-1",
         "large_messages.parameter=1",
         "large_messages.bandwidth=[]",
         "large_messages.bandwidth=[1e9, 0]",

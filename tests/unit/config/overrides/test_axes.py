@@ -110,7 +110,7 @@ def test_a_link_rate_has_large_messages_or_the_users(names, changes, links):
     trials = read_slowdowns(names, changes | {"study.ranks": [2, 3]})
     assert {(t.compute.parameters, t.slowdown.links.bandwidth) for t in trials} == links
     throttled = [trial for trial in trials if trial.slowdown.links.bandwidth]
-    assert {trial.ranks for trial in throttled} == {3}
+    assert {trial.ranks for trial in throttled} == ({3} if "none" in names else {2, 3})
     assert {"allreduce-bucketed", "osgp"} <= {t.algorithm.kind for t in throttled}
 
 

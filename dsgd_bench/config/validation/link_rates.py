@@ -1,0 +1,35 @@
+"""The check that a simulated network has the link rates that name the columns."""
+
+from collections.abc import Iterable
+
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.network import PRESETS
+from dsgd_bench.spec.trial import Trial, format_bit_rate
+
+
+def check_simulated(trials: Iterable[Trial], *, has_table: bool) -> None:
+    """Raise a `ConfigError` if a listed link rate exceeds the simulated network's.
+
+    `has_table` says whether the study or an override describes that network.
+    """
+    rates, limits = [], []
+    for trial in trials:
+        if trial.network and trial.cell.table == "large_messages":
+            limit = trial.network.inter_node.bandwidth  # throttles act only on these
+            if 0 < limit < trial.slowdown.links.bandwidth:
+                rates.append(trial.slowdown.links.bandwidth)
+                limits.append(limit)
+    if not rates:
+        return
+    remedy = f"add --set network.inter_node.bandwidth={max(rates):.0f}"
+    if not has_table:
+        remedy += ", with no --profile or that of a preset"
+        for name, preset in PRESETS.items():
+            if preset.inter_node.bandwidth >= max(rates) and preset.ranks_per_node == 1:
+                remedy = f"use --profile {name}"
+                break
+    raise ConfigError(
+        f"the simulated links have only {format_bit_rate(min(limits))}, so the "
+        f"condition with {format_bit_rate(max(rates))} would be mislabeled: give lower "
+        f"rates, or {remedy}"
+    )

@@ -1,0 +1,125 @@
+"""Drawn commands: each value is in a trial, is named as left out, or is rejected.
+
+``python -m tests.unit.cli.test_drawn_requests 1000`` tries more of them.
+"""
+
+import random
+import sys
+import tempfile
+from collections import Counter
+from contextlib import chdir
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.cli import dispatch
+from dsgd_bench.cli.commands import simulate
+from dsgd_bench.config import shipped
+from dsgd_bench.config.cells import requests
+from dsgd_bench.errors import ConfigError
+
+ALGORITHMS = [
+    *("sgp", "adpsgd", "dasgd", "dpsgd", "powersgd", "sparta", "adpsgd-quantized"),
+    *("odsgd-colocated", "localsgd", "independent", "allreduce-balanced"),
+]
+
+SLOWDOWNS = {
+    "none": ("no slowdown", lambda t: t.slowdown.kind == "none" and not t.cell.table),
+    "3x": ("3 times slower", lambda t: t.slowdown.factor == 3),
+    "12x": ("12 times slower", lambda t: t.slowdown.factor == 12),
+    "delays": ("random delays", lambda t: t.slowdown.kind == "heavy-tailed"),
+    "delays:20%": ("mean 20 %", lambda t: t.slowdown.factor == 1.4),
+    "large-messages": ("large messages", lambda t: t.compute.parameters),
+    "200Mbit": ("200 Mbit/s", lambda t: has_rate(t, 2e8)),
+    "5Gbit": ("5 Gbit/s", lambda t: has_rate(t, 5e9)),
+    "40Gbit": ("40 Gbit/s", lambda t: has_rate(t, 4e10)),
+    "skewed": ("skewed", lambda t: t.problem.shards.by == "dirichlet"),
+}
+"""The words for each slowdown in a note, and the test that a trial has it."""
+
+OPTIONS = {
+    "--profile=ethernet-100": lambda t: t.network.inter_node.bandwidth == 1e11,
+    "--set=network.model=ports": lambda t: (
+        t.network.model == "ports" and t.network.inter_node.bandwidth
+    ),
+    "--set=network.ranks_per_node=2": lambda t: (
+        t.network.ranks_per_node == 2 and t.network.inter_node.bandwidth
+    ),
+    "--set=slowdown.links.seconds=0.001": lambda t: t.slowdown.links.seconds == 0.001,
+    "--gradient-time=10ms,50ms": lambda t: t.compute.seconds == 0.05,
+    "--parameters=1M": lambda t: t.compute.parameters == 10**6,
+    "--set=study.seed=7": lambda t: t.seed == 7,
+    "--probe-forms": lambda _: True,
+}
+
+REJECTIONS = (
+    "would be mislabeled",
+    "would falsify the compression",
+    "applies to inter-node links",
+    "no trial fits them",
+)
+"""The errors of commands whose results would be mislabeled or empty."""
+
+CONDITION = '[conditions.skewed]\nproblem.shards = { by = "dirichlet", alpha = 0.1 }\n'
+CHEAP = "--set=optimizer.lr=0.1", "--set=forms.accumulation=[1]", "--dry-run"
+
+
+def has_rate(trial, rate):
+    return trial.slowdown.links.bandwidth == rate <= trial.network.inter_node.bandwidth
+
+
+def check_command(seed):
+    """Check the command of a seed in the working directory, and return its outcome."""
+    draw = random.Random(seed)
+    algorithms = draw.sample(ALGORITHMS, draw.randint(1, 2))
+    slowdowns = draw.sample(list(SLOWDOWNS), draw.randint(1, 3))
+    sizes = draw.sample([1, 2, 3, 4], draw.randint(1, 2))
+    options = draw.sample(list(OPTIONS), draw.randint(0, 2))
+    study = "copy.toml" if "skewed" in slowdowns else "sweep"
+    Path("copy.toml").write_text(shipped.study_file("sweep").read_text() + CONDITION)
+    words = ["simulate", study, *CHEAP, *options, f"--set=study.ranks={sizes}"]
+    words += ["--algorithms", ",".join(algorithms), "--slowdowns", ",".join(slowdowns)]
+    try:
+        read = simulate._read_study(dispatch.parser("simulate").parse_args(words))
+    except ConfigError as error:
+        causes = [cause for cause in REJECTIONS if cause in str(error)]
+        if not causes:
+            raise
+        return f"rejected: {causes[0]}"
+
+    trials, note = read.trials, requests.describe(read.omissions)
+    absent = " ".join(x.name for x in read.omissions if not x.condition)
+    for kind in algorithms:
+        has_run = any(
+            kind in (t.algorithm.kind, t.cell.row.split(",")[0]) for t in trials
+        )
+        assert has_run != (kind in absent.split()), (kind, words, note)
+    for name in slowdowns:
+        text, is_in = SLOWDOWNS[name]
+        assert any(map(is_in, trials)) or text in absent, (name, words, note)
+    for size in sizes:
+        has_run = any(trial.mpi_ranks == size for trial in trials)
+        assert has_run != (f"{size} rank" in absent), (size, words, note)
+    for option in options:
+        assert any(map(OPTIONS[option], trials)), (option, words)
+    return "left out" if note else "whole"
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_each_requested_value_is_accounted_for(seed, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert check_command(seed).startswith(("whole", "left out", "rejected"))
+
+
+if __name__ == "__main__":
+    outcomes = Counter()
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        for number in range(int(sys.argv[1])):
+            try:
+                outcomes[check_command(number)] += 1
+            except (AssertionError, ConfigError) as failure:
+                outcomes["failed"] += 1
+                print("failed:", number, failure)
+    for outcome, count in outcomes.most_common():
+        print(count, outcome)
+    sys.exit(bool(outcomes["failed"]))
