@@ -58,13 +58,14 @@ def name_rows(entries: Sequence[Entry]) -> list[str]:
     the learning rate and the warm-up only where these distinguish two rows, so that an
     algorithm whose settings follow the size or the condition has one row.
     """
-    families: dict[tuple[str, bool], dict[int, Entry]] = {}
+    families: dict[tuple[str, str], dict[int, Entry]] = {}
     open_kinds = {entry.trial.algorithm for entry in entries if _has_open_width(entry)}
     entries = [
         _without_width(x) if x.trial.algorithm in open_kinds else x for x in entries
     ]
     for index, entry in enumerate(entries):
-        key = _find_family(entry.trial), entry.trial.cell.is_per_node
+        groups = name_groups(entry.trial) if entry.trial.cell.row else ""
+        key = _find_family(entry.trial), groups
         families.setdefault(key, {})[index] = entry
     short_labels: dict[int, str] = {}
     for (family, _), members in families.items():

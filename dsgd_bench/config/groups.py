@@ -69,6 +69,11 @@ def with_groups(trial: Trial, value: Any, node_sizes: Sequence[int]) -> Trial:
     size = group_size(value, trial.ranks, node_sizes, KEY)
     if size == 1:
         return trial
+    if trial.nodes > 1 and (split := [x for x in node_sizes if x % size]):
+        raise ConfigError(
+            f"{KEY} is {size} but a node has {split[0]} ranks, so a group would span "
+            f'nodes: use a divisor of {split[0]}, or "{NODE}"'
+        )
     batch = schema.read_value(
         trial.problem.batch * size, PositiveInt, f"problem.batch times {KEY}"
     )

@@ -6,7 +6,7 @@ from math import inf
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
-from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.analysis.display_names import name_groups, name_kind
 from dsgd_bench.analysis.winners import median_seconds, speedup_bound
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer import setup, table
@@ -56,7 +56,10 @@ def build_main_table(columns: Sequence[Column]) -> tuple[ReportTable, list[Note]
             best = [_find_best(column, all_reduce=True) for column in columns]
             mark = add_footnote(_describe_forms([x for x in best if x] or forms))
             plain = list(map(find_plain, columns))
-            rows = {f"plain {ALL_REDUCE}": plain} if any(plain) else {}
+            groups = {name_groups(x.trial) for x in best if x}
+            suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
+            mark = suffix + mark
+            rows = {f"plain {ALL_REDUCE}{suffix}": plain} if any(plain) else {}
             rows |= {baseline + mark: best, **rivals}
         elif rivals:  # the control is in the full table, and causes a warning
             rows = {name: x for name, x in rows.items() if not _first(x).is_control}

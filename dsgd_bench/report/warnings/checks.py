@@ -883,6 +883,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "not-sustained": check_target_not_sustained,
     "no-balanced-baseline": check_balanced_baseline,
     "unequal-nodes": _adapt_check(node_forms.check_unequal_nodes, "rows"),
+    "single-worker": _adapt_check(node_forms.check_single_worker, "rows"),
     "omitted-forms": _adapt_check(node_forms.check_omitted_forms, "collected"),
     "untimed-all-reduce": _adapt_check(resources.check_untimed_all_reduce, "rows"),
     "no-node-sum": _adapt_check(resources.check_node_sums, "rows"),

@@ -1,4 +1,4 @@
-"""Warnings about absent forms: one worker per node, or a worker per rank."""
+"""Warnings about workers of several ranks, and about their absence."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -26,6 +26,18 @@ def check_unequal_nodes(runs: Sequence[RunMetrics]) -> Iterator[str]:
             f"On {join_names([str(size) for size in sorted(sizes)])} ranks, there is no"
             f" form with {NAME}, because the nodes have unequal numbers of ranks. It"
             " may be faster: use equally many ranks on every node."
+        )
+
+
+def check_single_worker(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if a sweep's written group size leaves its algorithms without a partner."""
+    trials = [run.trial for run in runs if run.trial.cell.row]
+    sizes = {x.ranks for x in trials if 1 < x.ranks == x.ranks_per_worker}
+    if sizes:
+        yield (
+            f"On {join_names([str(size) for size in sorted(sizes)])} ranks, all ranks"
+            " form one worker, which has no partner, so the algorithms' communication"
+            " is not compared: use more nodes, or a smaller study.ranks_per_worker."
         )
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.analysis import corrections, legacy_runs
+from dsgd_bench.analysis import corrections, labels, legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
@@ -44,7 +44,7 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
     unit = units.pop() if len(units) == 1 else ""
     columns = [
         ReportColumn("case", "", lambda row: row.line.case, left=True),
-        ReportColumn("algorithm", "", lambda row: row.line.algorithm, left=True),
+        ReportColumn("algorithm", "", _name_algorithm, left=True),
         ReportColumn(
             "slowdown", "", lambda row: row.line.group.first.trial.slowdown, left=True
         ),
@@ -70,6 +70,13 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
     }
     columns = [column for column in columns if not hidden.get(column.name)]
     return tabulate(columns, rows)
+
+
+def _name_algorithm(row: ChangeRow) -> str:
+    """Return a row's label with its group size, even if all rows have that size."""
+    label = row.line.algorithm
+    groups = labels.format_settings(row.line.trial.factors, [labels.GROUP_KEY])
+    return label if groups in label else f"{label}, {groups}"
 
 
 def format_verdict(row: ChangeRow) -> str:

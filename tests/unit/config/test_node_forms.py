@@ -9,6 +9,7 @@ from dsgd_bench.config import networks, read_study, shipped
 from dsgd_bench.config.cells import node_forms, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.nodes import NodeLayout
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation
 
@@ -98,6 +99,12 @@ def test_a_written_group_size_stands(size):
     study = read_study("sweep", changes, node_sizes=[4, 4], allocation=[4, 4])
     assert not list_grouped(study)
     assert {x.ranks_per_worker for x in study.trials} == {4 if size == "node" else size}
+
+
+def test_a_written_group_must_fit_the_requested_nodes():
+    changes = SMALL | {"study.nodes": 3, "study.ranks_per_worker": 3}
+    with pytest.raises(ConfigError, match="a group would span nodes"):
+        read_study("sweep", changes, node_sizes=[4])
 
 
 @pytest.mark.slow

@@ -117,6 +117,17 @@ def test_both_forms_train_under_random_delays(tmp_path):
     assert list_group_sizes(folder, "dasgd", "ready") == [1, 4]
 
 
+def test_a_written_group_size_is_named_in_every_row(tmp_path):
+    changes = {"axes.algorithms": ["sgp"], "axes.slowdowns": ["delays"]}
+    changes |= {"network.ranks_per_node": 4, "study.ranks_per_worker": "node"}
+    report = read_report(folder := simulate(tmp_path, SHORT | changes))
+    for name in "all-reduce", "SGP":
+        assert f"{name} (groups of 4)" in report.brief(columns=120)
+    assert "single-worker" in [warning.kind for warning in report.studies[0].warnings]
+    runs = read_runs(folder)
+    assert "sgp, groups of 4" in RunComparison.of(runs, runs).terminal(columns=200)
+
+
 def test_the_answer_says_that_unequal_nodes_have_no_groups(tmp_path):
     changes = {"study.ranks": 3, "axes.algorithms": ["sgp"], "axes.slowdowns": ["none"]}
     study = read_report(simulate(tmp_path, SHORT | changes)).studies[0]
