@@ -65,8 +65,7 @@ def check_node_options(arguments: argparse.Namespace) -> None:
                 remedy = "give a link rate as in --slowdowns none,1Gbit"
             raise ConfigError(
                 f"{flag} applies only to the standard benchmark, not to "
-                f"{arguments.study}: {remedy}, or set {key} for a simulation, "
-                "with a --profile"
+                f"{arguments.study}: {remedy}, or set {key} for a simulation"
             )
         if key in changed:
             raise ConfigError(f"{flag} determines {key}: remove one of the two")

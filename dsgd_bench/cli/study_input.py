@@ -184,11 +184,6 @@ def describe_options(study: "Study") -> Iterator[str]:
     if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
         yield f"digits stand in for {batches}; both must be in samples, or in tokens"
     yield from node_forms.explain_absence(study)
-    for trial in study.trials:
-        is_sweep = trial.cell.row and trial.planned_nodes > 1
-        if is_sweep and trial.network and not trial.network.inter_node.bandwidth:
-            yield "the simulated links have no limit: add --profile ethernet-10"
-            break
     yield from _describe_sweeps(study)
 
 
