@@ -171,9 +171,9 @@ def reject_unused_settings(
         )
     if settings != DEFAULT_FILE_SETTINGS and not file:
         raise ConfigError(
-            "problem settings label, drop, task, scaling, separator, decimal, header "
-            "and categorical apply only to a file of labeled samples; remove them, or "
-            "set file"
+            "problem settings label, drop, task, scaling, separator, decimal, header, "
+            "totals and categorical apply only to a file of labeled samples; remove "
+            "them, or set file"
         )
     if size != GeneratedSize() and (file or name != "generated"):
         raise ConfigError(

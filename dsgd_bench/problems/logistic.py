@@ -35,6 +35,7 @@ from dsgd_bench.problems.datafiles.settings import (
     Header,
     Scaling,
     Separator,
+    TotalsRule,
 )
 from dsgd_bench.problems.sampling import draw_subsample, summarize_losses
 from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveInt
@@ -87,6 +88,7 @@ class Logistic(ProblemExtras):
         decimal: DecimalMark = "auto",
         header: Header = "auto",
         categorical: ColumnNames = (),
+        totals: TotalsRule = "auto",
         data: str = "digits",
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
@@ -114,6 +116,7 @@ class Logistic(ProblemExtras):
             decimal,
             header,
             tuple(categorical),
+            totals,
         )
         dataset = load(
             data, size, seed=seed, dtype=self.dtype, file=file, settings=settings

@@ -31,6 +31,7 @@ from dsgd_bench.problems.datafiles.settings import (
     Scaling,
     Separator,
     Task,
+    TotalsRule,
 )
 from dsgd_bench.problems.layers import (
     Dense,
@@ -171,6 +172,9 @@ class MLP(Perceptron):
         Whether a CSV `file` has a header, the number of its row, or ``"auto"``.
     categorical : tuple of str
         Names of columns of `file` that hold categories, such as numeric codes.
+    totals : str
+        Whether to ``"keep"`` all rows of `file`, or to ``"drop"`` also one that only
+        resembles a total. With ``"auto"``, that row stays and gets a warning.
     hidden : tuple of int
         Widths of the hidden layers, first to last. May be empty.
     batch_norm : bool
@@ -215,6 +219,7 @@ class MLP(Perceptron):
         decimal: DecimalMark = "auto",
         header: Header = "auto",
         categorical: ColumnNames = (),
+        totals: TotalsRule = "auto",
         hidden: LayerWidths = (64,),
         batch_norm: bool = False,
         regularization: NonNegativeFloat = 1e-4,
@@ -247,6 +252,7 @@ class MLP(Perceptron):
                 decimal,
                 header,
                 tuple(categorical),
+                totals,
             ),
         )
         super().__init__(dataset, setup, hidden, batch_norm=batch_norm, slices=slices)

@@ -21,6 +21,7 @@ from dsgd_bench.problems.datafiles.settings import (
     Scaling,
     Separator,
     Task,
+    TotalsRule,
 )
 from dsgd_bench.problems.mlp import MLP
 from dsgd_bench.spec.ranges import ClassCount, NonNegativeFloat, PositiveInt
@@ -56,6 +57,7 @@ class Softmax(MLP):
         decimal: DecimalMark = "auto",
         header: Header = "auto",
         categorical: ColumnNames = (),
+        totals: TotalsRule = "auto",
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
         features: PositiveInt = GeneratedSize.features,
@@ -77,6 +79,7 @@ class Softmax(MLP):
             decimal=decimal,
             header=header,
             categorical=categorical,
+            totals=totals,
             hidden=(),
             regularization=regularization,
             samples=samples,

@@ -64,6 +64,8 @@ def read_samples(
     peak = reading.peak_bytes(kind, source_bytes, encoded) + origin.buffer_bytes
     libraries = reading.LIBRARY_BYTES.get(kind, 0)
     revision = 3 if origin.is_reduced else 2 if origin.corrected else int(bool(revised))
+    if origin.is_reduced and origin.is_restored:
+        revision = 4
     record = Reading(
         summary, described, peak, libraries, revision, assumptions, has_dates
     )
@@ -83,7 +85,7 @@ def _read_columns(
     content = _read_table(path, kind, settings)
     if content.rows < 2:
         raise ConfigError("has fewer than two samples: add one row for each sample")
-    if kind in ("csv", "parquet"):
+    if kind in ("csv", "parquet") and settings.totals != "keep":
         content = _clean_without_summaries(content, path, kind, settings)
     else:
         content = _clean(content, settings)
@@ -107,7 +109,7 @@ def _clean_without_summaries(
     """Return a cleaned table, as if its totals and notes had not been in the file."""
     from dsgd_bench.problems.datafiles import arrow
 
-    found = summary_rows.find(content)
+    found = summary_rows.find(content, drops_doubtful=settings.totals == "drop")
     if not found.rows.size:
         return _clean(content, settings).with_notes(found.notes)
     former = _outline(content, settings)
@@ -119,7 +121,8 @@ def _clean_without_summaries(
     cleaned = _clean(content, settings, is_thorough=True).with_notes(found.notes)
     if former == (cleaned.rows, [column.name for column in cleaned.features]):
         return cleaned  # these rows had no label, and were never samples
-    return replace(cleaned, origin=replace(cleaned.origin, is_reduced=True))
+    origin = replace(cleaned.origin, is_reduced=True, is_restored=found.has_doubt)
+    return replace(cleaned, origin=origin)
 
 
 def _outline(content: Table, settings: FileSettings) -> tuple[int, list[str]] | None:

@@ -29,6 +29,10 @@ DecimalMark = Literal["auto", ".", ","]
 Header = Literal["auto"] | bool | Annotated[int, Meta(ge=1, le=10_000)]
 """Whether a text table has a header, or the number of the header's row."""
 
+TotalsRule = Literal["auto", "keep", "drop"]
+"""The rows of totals, averages and notes: ``"auto"`` leaves out the certain ones,
+``"keep"`` none, and ``"drop"`` also a complete row that only resembles a total."""
+
 
 @dataclass(frozen=True)
 class FileSettings:
@@ -48,6 +52,8 @@ class FileSettings:
         See `Separator`, `DecimalMark` and `Header`.
     categorical : tuple of str
         Names of columns whose values are categories, even if they look like numbers.
+    totals : str
+        See `TotalsRule`.
     """
 
     label: str = ""
@@ -58,6 +64,7 @@ class FileSettings:
     decimal: DecimalMark = "auto"
     header: Header = "auto"
     categorical: tuple[str, ...] = ()
+    totals: TotalsRule = "auto"
 
 
 DEFAULT_FILE_SETTINGS = FileSettings()
@@ -80,8 +87,9 @@ class Reading:
         Approximate memory of the libraries that it loads.
     revision : int
         0 if release a1bab741 gave the same samples, or none, 2 if release 7fa615a9 gave
-        others, and 3 if release 0.10.0 did. Values above 0 become part of the trial id,
-        so a change that alters the samples of a file must raise it.
+        others, 3 if release 0.10.0 did, and 4 if both it and 0.11.0 did. Values above 0
+        become part of the trial id, so a change that alters the samples of a file must
+        raise it.
     assumptions : tuple of str
         The choices that neither the file nor the settings determine.
     has_dates : bool

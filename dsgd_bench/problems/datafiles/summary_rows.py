@@ -5,7 +5,9 @@ sample may be sparse. They only lower the evidence that the numbers have to give
 
 A row is left out if its numbers are the sums, means or counts of the table or of a
 group of rows, even rounded or without a caption. Medians, extremes, standard deviations
-and notes below the table are left out too. A doubtful row stays, with a warning.
+and notes below the table are left out too. A doubtful row stays, with a warning. So
+does a single complete row without a caption, unless it is the table's precise total,
+or an exact statistic below it.
 """
 
 import math
@@ -41,6 +43,10 @@ of a sample may have been filled with their means."""
 MAX_COMPLETE_ROWS = 8
 """Maximum number of rows in the footer that have neither a caption nor a gap."""
 
+MAX_TOTAL_ERROR, TOTAL_PRECISION = 1e-3, 1e-6
+"""A single complete row is a total if half of its numbers are within this relative
+error of the sums, and the product of their errors is below this precision."""
+
 STATISTICS = 5
 """Number of values that `_compute_statistics` returns."""
 
@@ -49,14 +55,18 @@ MAX_LISTED_ROWS = 4
 
 @dataclass(frozen=True)
 class SummaryRows:
-    """The indices of the rows that are not samples, and what to tell the user."""
+    """The indices of the rows that are not samples, and what to tell the user.
+
+    `has_doubt` says whether a row stays although it resembles a summary.
+    """
 
     rows: Rows
     notes: tuple[str, ...]
+    has_doubt: bool
 
 
 @np.errstate(all="ignore")  # empty cells and groups give NaN
-def find(table: Table) -> SummaryRows:
+def find(table: Table, *, drops_doubtful: bool = False) -> SummaryRows:
     """Return the summaries and notes of a CSV or Parquet table, before its cleaning."""
     cells = TableCells(table)
     is_summary = _find_headings(cells)
@@ -68,9 +78,43 @@ def find(table: Table) -> SummaryRows:
         is_summary[_find_moved_totals(cells, ~is_summary)] = True
     if cells.rows - is_summary.sum() < 2:  # the cleaning explains what is wrong
         is_summary[:] = False
+    guess = None if drops_doubtful else _find_guess(cells, is_summary)
+    if guess is not None:
+        is_summary[guess] = False
     rows = np.flatnonzero(is_summary)
     notes = [_describe(table, rows)] if rows.size else []
-    return SummaryRows(rows, (*notes, *_list_doubts(cells, is_summary)))
+    if guess is not None:
+        notes.append(
+            f"warning: kept {table.locate(guess)}, which resembles a total or average "
+            'of other rows; set problem.totals to "drop" if it is one, or to "keep"'
+        )
+    notes += _list_doubts(cells, is_summary)
+    return SummaryRows(rows, tuple(notes), has_doubt=guess is not None)
+
+
+def _find_guess(cells: TableCells, is_summary: Mask) -> int | None:
+    """Return the only summary that looks like a sample, unless it is beyond doubt."""
+    rows = np.flatnonzero(is_summary & (cells.blanks == 0) & cells.has_label)
+    rows = rows[~_has_caption(cells, rows) & ~cells.has_stray_text[rows]]
+    if len(rows) != 1:
+        return None
+    row = int(rows[0])
+    if row > 0 and is_summary[row - 1 :].all():  # it continues a footer
+        return None
+    numbers = cells.read(rows)[0]
+    sums, _, counts, *_ = cells.add_up(~is_summary).values[:, 0]
+    if is_summary[row:].all() and (
+        cells.scale.match(numbers, sums / counts).prod() < PLAIN_CHANCE
+        or _is_bare_statistic(cells, row, ~is_summary, is_beside_summary=False)
+    ):
+        return None
+    is_informative = ~np.isnan(numbers) & (numbers != 0)
+    errors = (abs(numbers - sums) / abs(numbers))[is_informative]
+    resolutions = (cells.scale.unit / 2 / abs(numbers))[is_informative]
+    is_precise = errors <= MAX_TOTAL_ERROR
+    precision = np.maximum(errors, resolutions)[is_precise].prod()
+    is_total = 2 * is_precise.sum() >= len(errors) and precision < TOTAL_PRECISION
+    return None if is_total else row
 
 
 def _find_headings(cells: TableCells) -> Mask:

@@ -101,6 +101,8 @@ class Origin:
         See `find_dropped_label`.
     is_reduced : bool
         Whether release 0.10.0 kept rows or columns that are now left out.
+    is_restored : bool
+        Whether release 0.11.0 also left out a row that is now kept.
     captions : mapping of int to str
         The cell of each row that matches `column_kinds.CAPTION`, in any column.
     """
@@ -117,6 +119,7 @@ class Origin:
     obstacles: tuple[str, ...] = ()
     dropped_label: str = ""
     is_reduced: bool = False
+    is_restored: bool = False
     captions: Mapping[int, str] = field(default_factory=dict)
 
 

@@ -22,6 +22,7 @@ from dsgd_bench.problems.datafiles.settings import (
     Scaling,
     Separator,
     Task,
+    TotalsRule,
 )
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.ranges import (
@@ -53,6 +54,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     decimal: DecimalMark = "auto",
     header: Header = "auto",
     categorical: ColumnNames = (),
+    totals: TotalsRule = "auto",
     length: SmallPositiveInt = DEFAULT_LENGTH,
     samples: PositiveInt = GeneratedSize.samples,
     features: PositiveInt = GeneratedSize.features,
@@ -80,7 +82,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         returns a module, as ``"package.module:name"`` or ``"file.py:name"``. If it has
         parameters named ``shape`` or ``classes``, it receives them from the data.
         Its other keyword arguments are further settings, and take precedence over
-        `separator`, `decimal`, `header` and `categorical`.
+        `separator`, `decimal`, `header`, `categorical` and `totals`.
     shape : tuple of int
         Shape of one sample, such as (3, 32, 32). Samples are flat by default.
     data : str
@@ -126,6 +128,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         decimal,
         header,
         tuple(categorical),
+        totals,
     )
     if data == "text":
         reject_unused_settings(data, size, folder, "", settings)

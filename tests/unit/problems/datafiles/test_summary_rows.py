@@ -289,3 +289,27 @@ def test_a_category_may_be_called_average(read):
 def test_a_short_row_that_may_be_a_sample_is_an_error(large_file, read, rows):
     with pytest.raises(ConfigError, match="but 5 columns"):
         read(rows)
+
+
+def make_counts():
+    """Return small counts, and a row that is within 2 of their sums."""
+    counts = np.random.default_rng(1).integers(1, 9, (30, 2)).tolist()
+    rows = [[a, b, a + b + 0.0] for a, b in counts]
+    sums = np.sum(rows, axis=0)
+    return rows, [int(sums[0]) + 2, int(sums[1]) - 1, sums[2] + 1], sums.tolist()
+
+
+@pytest.mark.parametrize("place", [0, 12, 30])
+def test_a_row_that_only_resembles_a_total_is_the_users_decision(read, place):
+    rows, similar, total = make_counts()
+    keys = {"header": ["sober", "drinks", "all"], "task": "regression"}
+    with_similar = [*rows[:place], similar, *rows[place:]]
+    kept = read(with_similar, **keys)
+    assert count_samples(kept) == 31
+    assert "resembles a total" in notes(kept)
+    assert count_samples(read(with_similar, totals="drop", **keys)) == 30
+
+    with_total = [*rows[:place], total, *rows[place:]]
+    assert count_samples(read(with_total, **keys)) == 30
+    kept = read(with_total, totals="keep", **keys)
+    assert (count_samples(kept), "total" in notes(kept)) == (31, False)
