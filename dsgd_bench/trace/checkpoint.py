@@ -31,7 +31,7 @@ from dsgd_bench.io.trial_folder import TrialFolder, list_shards, shard_path
 from dsgd_bench.trace import legacy, progress, run_lengths, safe_read, safe_write
 from dsgd_bench.trace.progress import LoggedRows, RowLog
 
-SCHEMA = 7
+SCHEMA = 8
 """Version of the format, which includes the files of the progress folder.
 
 Version 1 does not record its rank and trial, and snapshots of versions 1 and 2 have no
@@ -39,7 +39,7 @@ priorities. Version 4 adds ``logged_rows``, ``evaluations``, ``trained`` and the
 ``loading``. Release 0.4.0 wrote these as version 3, so they are read in any version.
 Version 5 gives the names of the optimizer's arrays a prefix. In version 6, the
 snapshots and the evaluated model may be running averages, whose state is in the arrays.
-Version 7 adds ``runs/``.
+Version 7 adds ``runs/``, and version 8 ``all_reduces``.
 """
 
 READABLE_SCHEMAS = range(1, SCHEMA + 1)
@@ -63,6 +63,7 @@ class CheckpointMetadata(TypedDict):
     interruptions: list[dict[str, Any]]
     drained: dict[str, float]
     trained: NotRequired[bool]
+    all_reduces: NotRequired[str]
 
 
 class Checkpoint(Struct, frozen=True):
@@ -92,6 +93,8 @@ class Checkpoint(Struct, frozen=True):
         Whether the training has ended, so that only the evaluation remains.
     evaluations : dict of str to array
         The columns of `Evaluations`, if the trial is evaluated per epoch.
+    all_reduces : str
+        The timings that have chosen the all-reduce between hosts, as JSON, if any.
     """
 
     step: int
@@ -106,6 +109,7 @@ class Checkpoint(Struct, frozen=True):
     drained: dict[str, float] = {}
     trained: bool = False
     evaluations: Arrays = {}
+    all_reduces: str = ""
 
     @property
     def facts(self) -> dict[str, Any]:
@@ -119,6 +123,7 @@ class Checkpoint(Struct, frozen=True):
             "exchanges": list(self.exchanges.items()),
             "interruptions": self.interruptions,
             "drained": self.drained,
+            "all_reduces": self.all_reduces,
         } | ({"trained": True} if self.trained else {})
 
 
@@ -228,6 +233,15 @@ def read_format(location: Path) -> int:
     advice = RESTART_ADVICE.format(location)
     with safe_read.open_hdf5(shard_path(location, 0), advice) as file:
         return int(json.loads(file.attrs["facts"])["schema"])
+
+
+def read_all_reduces(folder: Path) -> str:
+    """Return `Checkpoint.all_reduces` of a trial's folder; `read` reports damage."""
+    if location := find(folder):
+        path = shard_path(location, 0)
+        with suppress(TraceError), safe_read.open_hdf5(path, "") as file:
+            return str(json.loads(file.attrs["facts"]).get("all_reduces", ""))
+    return ""
 
 
 def read(location: Path, rank: int, *, trial: str) -> Checkpoint:

@@ -89,6 +89,9 @@ class SegmentPlan:
     evaluations: Evaluations | None = None
     memberships: "Segments | None" = None
 
+    all_reduces = ""
+    """See `Checkpoint.all_reduces`."""
+
     def __init__(
         self,
         runtime: Runtime,
@@ -217,7 +220,9 @@ class SegmentPlan:
             first_row=log.logged.rows if log else 0,
         )
         table = vars(self.evaluations) if self.evaluations else {}
-        checkpoint = structs.replace(checkpoint, trained=trained, evaluations=table)
+        checkpoint = structs.replace(
+            checkpoint, trained=trained, evaluations=table, all_reduces=self.all_reduces
+        )
         trace.checkpoint.write(
             folder, fabric.rank, checkpoint, trial=trial_id(self._trial), log=log
         )

@@ -76,11 +76,18 @@ class AllReduces:
     ) -> None:
         self._fabric, self.comm, self._ring = fabric, comm, ring
         self.table = table or MethodTable()
+        self._duplicates: list[AllReduces] = []
 
     def duplicate(self) -> "AllReduces":
         """Return these sums between nodes with an order of their own; collective."""
         comm = self.comm.Dup()
-        return AllReduces(self._fabric, comm, Ring(comm), self.table)
+        self._duplicates.append(AllReduces(self._fabric, comm, Ring(comm), self.table))
+        return self._duplicates[-1]
+
+    def replace_table(self, table: MethodTable) -> None:
+        """Give these sums and their duplicates other methods; none may be in flight."""
+        for all_reduces in self, *self._duplicates:
+            all_reduces.table = table
 
     def find_methods(self, x: Array) -> Methods:
         """Return the methods for `x`."""

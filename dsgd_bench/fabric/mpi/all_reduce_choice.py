@@ -70,6 +70,45 @@ def describe_timings(fabric: MpiFabric) -> dict[str, Any]:
     return {TIMINGS_KEY: msgspec.to_builtins(timings)} if timings else {}
 
 
+class _StoredChoice(msgspec.Struct):
+    """The timings that have chosen the methods, and the index of each rank's node."""
+
+    nodes: list[int]
+    timings: dict[str, list[Timing]]
+
+
+def store_choice(fabric: MpiFabric) -> str:
+    """Return the JSON for `restore_choice`; empty if nothing was timed. Collective."""
+    if not fabric.all_reduce_timings:
+        return ""
+    choice = _StoredChoice(_number_nodes(fabric), fabric.all_reduce_timings)
+    return msgspec.json.encode(choice).decode()
+
+
+def restore_choice(fabric: MpiFabric, stored: str) -> None:
+    """Take the methods that rank 0 has `stored`, if the layout is the same; collective.
+
+    The methods add in different orders, so only this makes a resumed run exact.
+    """
+    if fabric.node_ranks == fabric.size:
+        return
+    try:
+        choice = msgspec.json.decode(fabric.gather(stored)[0], type=_StoredChoice)
+    except (msgspec.DecodeError, TypeError):  # an earlier format stores none
+        return
+    if choice.nodes != _number_nodes(fabric):
+        return
+    fabric.all_reduce_timings |= choice.timings
+    for name, all_reduces in fabric.timed_all_reduces.items():
+        if name in choice.timings:
+            all_reduces.replace_table(create_timed_table(choice.timings[name]))
+
+
+def _number_nodes(fabric: MpiFabric) -> list[int]:
+    numbers: dict[str, int] = {}
+    return [numbers.setdefault(node, len(numbers)) for node in fabric.nodes()]
+
+
 def create_all_reduces(
     fabric: MpiFabric, model_bytes: int, like: Array | None = None
 ) -> AllReduces:
@@ -173,6 +212,8 @@ class _Timer:
             nbytes *= SIZE_STEP
         if timings:
             self.fabric.all_reduce_timings[name] = timings
+        if self.all_reduces is not None:
+            self.fabric.timed_all_reduces[name] = self.all_reduces
         return create_timed_table(timings)
 
     def _time_size(self, nbytes: int) -> Timing:

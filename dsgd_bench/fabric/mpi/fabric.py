@@ -114,6 +114,8 @@ class MpiFabric(Communicator):
         The trace's record of that choice.
     all_reduce_timings : dict of str to list of Timing
         The timings behind all such choices. Those that it has are not repeated.
+    timed_all_reduces : dict of str to AllReduces
+        The sums that follow each list of these timings.
     keeps_library : bool
         Whether that choice is always the library's call; the same on all ranks.
     parent_timings : tuple of Timing or None
@@ -143,6 +145,7 @@ class MpiFabric(Communicator):
         self.all_reduces = AllReduces(self, self.comm)
         self.all_reduce_provenance: dict[str, Any] = {}
         self.all_reduce_timings: dict[str, list[Timing]] = {}
+        self.timed_all_reduces: dict[str, AllReduces] = {}
         self.keeps_library = False
         self.parent_timings: tuple[Timing, ...] | None = None
         self._progress: ProgressThread | None = None

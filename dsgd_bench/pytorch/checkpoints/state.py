@@ -46,6 +46,9 @@ class RankState:
     portable : list of str or None
         The names of the `arrays` that survive a change of ranks; see
         `CheckpointState.keep`. None before format 3, and where no algorithm has run.
+    all_reduces : str
+        The timings that have chosen the all-reduce between hosts, as JSON. Empty before
+        format 4, and where nothing was timed.
     """
 
     steps: int = 0
@@ -58,6 +61,7 @@ class RankState:
     before_writes: dict[str, torch.Tensor] = field(default_factory=dict)
     offset: int = 0
     portable: list[str] | None = None
+    all_reduces: str = ""
 
     def portable_part(self) -> Self:
         """Return the part of the state that means the same on any number of ranks."""

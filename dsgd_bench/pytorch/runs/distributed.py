@@ -186,6 +186,7 @@ class DistributedRun:
         self.on_state: Callable[[MpiFabric], None] = lambda _: None
         self.watch = BlockWatch()
         self._drained: dict[str, torch.Tensor] | None = None  # None while it resumes
+        self._all_reduces = ""
         self.steps, self.is_damaged, self.has_arrays = 0, False, False
 
     @property
@@ -213,7 +214,7 @@ class DistributedRun:
         if self._behavior.in_place:
             mirror_type = InPlaceParameters
         self._x, self._mirror = x, mirror_type(model, x)
-        self._connect()
+        self._connect(state.all_reduces)
         self._choose_overlap()
         if not self._needs_steady_progress():
             self._mpi.relax_progress()
@@ -247,12 +248,15 @@ class DistributedRun:
             return np.broadcast_to(self._device.put(x[:1]), x.shape)
         return self._device.put(x)
 
-    def _connect(self) -> None:
+    def _connect(self, all_reduces: str) -> None:
         """Create this run's fabrics and the parts of its worker; collective."""
+        from dsgd_bench.fabric.mpi import all_reduce_choice
+
         ranks, device, settings = self._ranks, self._device, self._settings
         self._mpi = cast("MpiFabric", ranks.split(range(ranks.size)))
         self._mpi.inherit_cores(ranks)
         self._progress = _preflight(self._mpi, settings.progress)
+        all_reduce_choice.restore_choice(self._mpi, all_reduces)  # saves the timing
         fabric = devices.with_transport(
             self._mpi, device, settings.transport, self._x.nbytes, settings.gpu
         )
@@ -316,7 +320,11 @@ class DistributedRun:
 
     def _load(self, state: RankState) -> None:
         """Load a state into the module and the optimizers, and resume; collective."""
+        from dsgd_bench.fabric.mpi import all_reduce_choice
+
         self._drained = None
+        all_reduce_choice.restore_choice(self._mpi, state.all_reduces)
+        self._all_reduces = all_reduce_choice.store_choice(self._mpi)
         if self._servers:
             server = collectives.broadcast_object(self._mpi, state.server, 0)
             state = RankState(**server) if self._serves and server else state
@@ -701,6 +709,7 @@ class DistributedRun:
         kept = segment.drain()
         state = RankState(self.steps, self._ledger.steps, portable=self._portable)
         state.arrays = {name: torch.from_numpy(array) for name, array in kept.items()}
+        state.all_reduces = self._all_reduces
         self._drained = state.arrays
         return state
 

@@ -70,7 +70,7 @@ LONG_TRIAL_FORMATS = {
 }
 """Fixture -> the format of its checkpoints, which have a progress folder."""
 
-BALLAST_FORMATS = {"ballast-0.10.0": 6, "checkpoint-7": 7}
+BALLAST_FORMATS = {"ballast-0.10.0": 6, "checkpoint-7": 7, "checkpoint-8": 8}
 """Fixture -> the format of its checkpoints, whose trials have ballast."""
 
 OTHER_FORMATS = {
@@ -90,6 +90,7 @@ OTHER_FORMATS = {
     "gathered training-loop state": {
         1: ("gathered-states-1", "gathered.pt"),
         2: ("gathered-states-2", "gathered.pt"),
+        3: ("gathered-states-3", "gathered.pt"),
     },
     "job snapshot": {
         1: ("a1bab741", "queued/table/jobs/0001-2-ranks/trials.jsonl"),
@@ -142,6 +143,7 @@ OTHER_FORMATS = {
         1: ("loop-states-1", "rank-0.pt"),
         2: ("loop-states-2", "rank-0.pt"),
         3: ("loop-states-3", "rank-0.pt"),
+        4: ("loop-states-4", "rank-0.pt"),
     },
     "tuned study": {
         1: ("a1bab741", "tuned.toml"),

@@ -26,7 +26,7 @@ from dsgd_bench.fabric.mpi.shared_memory_fabric import (
     SharedMemoryFabric,
     create_host_fabric,
 )
-from dsgd_bench.trace import reader
+from dsgd_bench.trace import checkpoint, reader
 from dsgd_bench.trial import preparation
 from tests.support.gpu import mock_gpu
 
@@ -169,6 +169,36 @@ def test_a_gpu_aware_library_sums_gpu_vectors_in_the_ring(fabric, monkeypatch):
         mean = sum_draws(fabric.size, MIN_BYTES) / fabric.size
         np.testing.assert_allclose(x.get(), mean, rtol=1e-6)
         device.close()
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_checkpoint_restores_the_methods_on_the_same_layout(
+    fabric, is_connected, monkeypatch, tmp_path
+):
+    def choose(fastest):
+        def compare(methods, _):
+            return {method: 1e-3 if method in fastest else 1e-2 for method in methods}
+
+        monkeypatch.setattr(all_reduce_choice, "compare", compare)
+        choose_all_reduces(fabric, MIN_BYTES)
+
+    pretend_separate_hosts(fabric)
+    choose({"ring"})
+    table, stored = fabric.all_reduces.table, preparation.store_all_reduces(fabric)
+    saved = checkpoint.Checkpoint(0, 0.0, {}, {}, np.zeros((0, 1)), all_reduces=stored)
+    checkpoint.write(tmp_path, 0, saved, trial="0")
+    checkpoint.publish(tmp_path)
+
+    fabric.all_reduce_timings = {}
+    if is_connected:
+        choose({"library"})
+    all_reduce_choice.restore_choice(fabric, stored.replace('"nodes":[', '"nodes":[7,'))
+    assert fabric.all_reduce_timings.get(f"{fabric.size} ranks") != [*table.timings]
+    preparation.resume_all_reduces(fabric, tmp_path)
+    if not is_connected:
+        choose({"library"})
+    assert fabric.all_reduces.table == table
+    assert table.find(MIN_BYTES).blocking == "ring"
 
 
 def test_hosts_time_each_size_once_per_run_and_agree(fabric, monkeypatch):
