@@ -21,13 +21,9 @@ MAX_INSTALLED_FILES = 200
 """An installed package with more Python files is a library, even a plug-in's own."""
 
 
-def extra_folder(location: str, text: str) -> Path | None:
-    """Return the folder of a plug-in file that may add it to `sys.path` itself."""
-    return (
-        Path(location).parent
-        if location.endswith(".py") and "sys.path" in text
-        else None
-    )
+def extra_folder(location: str) -> Path | None:
+    """Return the folder of a plug-in's file, whose modules it may import."""
+    return Path(location).parent if location.endswith(".py") else None
 
 
 def find_module(name: str, extra: Path | None = None) -> Path | None:
@@ -82,7 +78,7 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
     is_file = location.endswith(".py")
     own_package = "" if is_file else location.partition(".")[0]
     pending = list(_imported_names(text, "")) if is_file else [location]
-    extra = extra_folder(location, text)
+    extra = extra_folder(location)
     modules: dict[str, Path] = {}
     seen: set[str] = set()
     is_user_package: dict[str, bool] = {}

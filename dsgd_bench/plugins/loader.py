@@ -7,7 +7,7 @@ and a trial can be repeated from its trace alone.
 
 A module in a package is imported normally, because it may need the rest of its package,
 and its source is compared with the copy in the trial. The hash also covers the user's
-modules that the plug-in imports.
+modules that the plug-in imports, and the trial stores those beside its file too.
 
 Code is loaded only after `pin`, `trust` or `trust_if_unchanged` has allowed it. Reading
 results never calls these functions.
@@ -16,7 +16,6 @@ results never calls these functions.
 import hashlib
 import importlib
 import importlib.util
-import linecache
 import re
 import sys
 import traceback
@@ -41,6 +40,9 @@ PINNED_WITH_ARGUMENTS = re.compile(rf"(?P<name>{PINNED_NAME_PATTERN})(?P<more>:.
 
 _trusted_sources: dict[str, PluginSource] = {}
 """Sources that this process is allowed to run, by hash."""
+
+_frozen_sources: dict[str, PluginSource] = {}
+"""Sources that take the place of their files, by the file's absolute path."""
 
 
 def is_reference(text: str) -> bool:
@@ -159,6 +161,11 @@ def trust(sources: Mapping[str, PluginSource]) -> None:
     _trusted_sources.update(sources)
 
 
+def freeze(sources: Iterable[PluginSource]) -> None:
+    """Let `pin` take these sources, whatever their files contain by now."""
+    _frozen_sources.update((source.place, source) for source in sources)
+
+
 def trusted_sources() -> dict[str, PluginSource]:
     """Return the sources that this process may run, for a process that it starts."""
     return dict(_trusted_sources)
@@ -172,8 +179,10 @@ def trust_if_unchanged(sources: Mapping[str, PluginSource]) -> None:
     for digest, source in sources.items():
         if digest not in _trusted_sources:
             with suppress(ConfigError):
-                local_text = _read_source_text(source.place)
-                if local_text == source.text:
+                texts = {source.place: source.text}
+                for file, text in source.siblings.items():
+                    texts[str(Path(source.place).parent / file)] = text
+                if all(_read_source_text(x) == text for x, text in texts.items()):
                     _trusted_sources[digest] = source
 
 
@@ -184,8 +193,11 @@ def _digest_of(name: str) -> str:
 def _current_source(location: str, folder: Path | None) -> PluginSource:
     """Return a plug-in as it is on disk, and evict outdated modules that it imports."""
     from dsgd_bench.plugins.dependencies import module_hash
+    from dsgd_bench.plugins.siblings import read_siblings
 
     file = _read_file_source(location, folder) if location.endswith(".py") else None
+    if file and file.place in _frozen_sources:
+        return _frozen_sources[file.place]
     modules = (
         _evict_edited(file.place, file.text) if file else _evict_edited(location, "")
     )
@@ -195,7 +207,14 @@ def _current_source(location: str, folder: Path | None) -> PluginSource:
         for name, path in modules.items()
         if name != location and path.stat().st_size  # an empty __init__.py adds nothing
     }
-    return PluginSource(source.place, source.text, imports)
+    try:
+        siblings = read_siblings(file.place, modules) if file else {}
+    except (OSError, SyntaxError, ValueError) as error:
+        raise ConfigError(
+            f"a module that {location} imports cannot be read "
+            f"({describe_exception(error)}): save it as UTF-8 text"
+        ) from None
+    return PluginSource(source.place, source.text, imports, siblings)
 
 
 def _check_imports(source: PluginSource) -> None:
@@ -205,9 +224,12 @@ def _check_imports(source: PluginSource) -> None:
     imports that module.
     """
     from dsgd_bench.plugins.dependencies import extra_folder, find_module, module_hash
+    from dsgd_bench.plugins.siblings import list_names
 
-    extra = extra_folder(source.place, source.text)
+    extra, siblings = extra_folder(source.place), list_names(source)
     for name, expected in (source.imports or {}).items():
+        if name in siblings:
+            continue
         if module_hash(find_module(name, extra)) not in ("", expected):
             raise ConfigError(
                 f"{source.place} imports the module {name}, which has changed since "
@@ -289,16 +311,16 @@ def _import_source(digest: str) -> ModuleType:
 
 
 def _execute_source(source: PluginSource, name: str) -> ModuleType:
-    """Execute source as a new module whose lines appear in tracebacks on any host."""
+    """Execute a plug-in's file as a new module."""
+    from dsgd_bench.plugins import siblings
+
     module = ModuleType(name)
-    module.__file__, module.__package__ = source.place, ""
-    lines = source.text.splitlines(keepends=True)
-    linecache.cache[source.place] = (len(source.text), None, lines, source.place)
-    sys.modules[name] = module  # classes look up their defining module there
+    module.__package__ = ""
+    if source.siblings:
+        vars(module)["__builtins__"] = siblings.SiblingImporter(source, name).builtins
     try:
-        exec(compile(source.text, source.place, "exec"), module.__dict__)
+        siblings.execute(module, source.place, source.text)
     except (Exception, SystemExit) as error:  # user code may raise anything
-        del sys.modules[name]
         raise _plugin_error(source.place, error) from error
     return module
 
@@ -325,13 +347,8 @@ def _remedy(location: str, error: BaseException) -> str:
             "a plug-in file is not loaded as part of a package; refer to it as "
             "'package.module:name'"
         )
-    is_sibling = top and ((folder / f"{top}.py").is_file() or (folder / top).is_dir())
-    if is_sibling and isinstance(error, ModuleNotFoundError) and top not in sys.modules:
-        return (
-            f"{top} is in the same folder, but only one file is sent to the ranks; put "
-            f"the code in one file, install it as a package, or add {folder} to "
-            "PYTHONPATH"
-        )
+    if top and (folder / f"{top}.py").is_file() and top in sys.modules:
+        return f"{top}.py is hidden by an installed module of that name; rename it"
     return "fix the error"
 
 

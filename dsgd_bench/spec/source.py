@@ -22,8 +22,11 @@ class PluginSource(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     imports : dict of str to str, or None
         SHA-256 hash of each other user module that it imports, by name. None in trials
         from versions that did not record them.
+    siblings : dict of str to str
+        The source of those that are beside its file, by their path from there.
     """
 
     place: str
     text: str
     imports: dict[str, str] | None = None
+    siblings: dict[str, str] = {}

@@ -306,7 +306,7 @@ def _join_rounds(entries: Sequence[Command]) -> list[Command]:
 
 def _without_code(trial: Trial) -> Trial:
     sources = {
-        digest: structs.replace(source, text="")
+        digest: structs.replace(source, text="", siblings={})
         for digest, source in trial.sources.items()
     }
     return structs.replace(trial, sources=sources)

@@ -234,6 +234,11 @@ class TorchProblem(ProblemExtras):
         """Whether training changes a buffer, such as the statistics of its batches."""
         return self._buffers.are_updated
 
+    @property
+    def sums_loss(self) -> bool:
+        """Whether a workload's loss is the sum over the samples of a batch."""
+        return isinstance(self._task, WorkloadTask) and self._task.sums_loss
+
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
         self._release_vectors()  # every phase of a trial begins here
@@ -341,6 +346,9 @@ class TorchProblem(ProblemExtras):
                 with self._guard.bound_to(x):
                     self._views.bind_gradient(out)
                     loss = self._loss(batch)
+                    if self.sums_loss and len(indices) != self._usage.batch:
+                        # Balancing weights a gradient by its batch, as for a mean.
+                        loss = loss * (self._usage.batch / len(indices))
                     self._backward.run(loss, ready)
             except Exception as error:
                 if loss is not None or not self._has_diverged(

@@ -33,7 +33,8 @@ class Workload:
     loss : callable, optional
         ``loss(output, target)`` returns the mean loss of a batch as a scalar tensor.
         If the model's output has ``logits``, `output` is those. By default the model
-        computes the loss, and returns it alone or as ``loss`` in an object or a dict.
+        computes the loss, and returns it alone, as ``(logits, loss)``, or as ``loss``
+        in an object or a dict.
     collate : callable, optional
         Builds a batch from a list of samples; PyTorch's ``default_collate`` by default.
     metric : callable, optional

@@ -65,6 +65,11 @@ class WorkloadScorer:
         self._methods[quantity] = method
         return method.caveat
 
+    @property
+    def sums_loss(self) -> bool:
+        """Whether the loss of a batch is the sum over its samples."""
+        return self._methods["loss"].pooling.scale == "sum"
+
     def score(
         self, samples: DatasetSamples, indices: Indices, team: Team, *, metric: bool
     ) -> Score:
@@ -152,6 +157,11 @@ class WorkloadTask:
             if isinstance(function, torch.nn.Module):  # it may have class weights
                 function.to(placement.context.device, placement.dtype)
 
+    @property
+    def sums_loss(self) -> bool:
+        """Whether `calibrate` has found that the loss is a sum over the samples."""
+        return self._scorer.sums_loss
+
     @contextmanager
     def loaders(self, count: int) -> Iterator[None]:
         """Read the batches of steps and of evaluations in `count` other processes."""
@@ -188,12 +198,12 @@ class WorkloadTask:
     def loss(self, output: Any, batch: Batch) -> torch.Tensor:
         """Return the value of the loss function, or else the model's own loss."""
         if self._workload.loss is None:
-            loss = output_field(output, "loss")
+            loss = output_field(self._name_pair(output), "loss")
             loss = output if loss is None else loss
             source = "has no loss function, and its model returns"
             remedy = (
-                "give loss, or make the model return a scalar loss (Hugging Face "
-                "models need 'labels' in the batch)"
+                "give loss, or make the model return a scalar loss or (logits, loss) "
+                "(Hugging Face models need 'labels' in the batch)"
             )
         else:
             with (
@@ -280,13 +290,25 @@ class WorkloadTask:
             )
         return float(value)
 
+    def _name_pair(self, output: Any) -> Any:
+        """Return the output ``(logits, loss)``, in either order, as a dictionary.
+
+        The user's own loss function gets a tuple as it is.
+        """
+        if not (self.has_own_loss and type(output) in (tuple, list)):
+            return output
+        losses = [x for x in output if isinstance(x, torch.Tensor) and x.ndim == 0]
+        if len(output) != 2 or len(losses) != 1:
+            return output
+        return {"loss": losses[0], "logits": output[output[0] is losses[0]]}
+
     def input_advice(self) -> tuple[str, str]:
         """Return a description of the inputs, and a remedy if the model fails."""
         return "its samples", "make the model accept these inputs"
 
     def prediction(self, output: Any) -> Any:
         """Return the logits or the output; a tensor gets the model's element type."""
-        value = logits_of(output)
+        value = logits_of(self._name_pair(output))
         if isinstance(value, torch.Tensor) and value.is_floating_point():
             return value.to(self._placement.dtype)
         return value

@@ -71,21 +71,62 @@ def test_an_import_that_differs_on_a_rank_is_rejected():
         loader.load(name)
 
 
+def write_folder(name, files):
+    for file, text in files.items():
+        Path(name, file).parent.mkdir(parents=True, exist_ok=True)
+        Path(name, file).write_text(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "import sibling\ndef f(): return sibling.VALUE",
+        "from sibling import *\ndef f(): return VALUE",
+        "def f():\n    from sibling import VALUE\n    return VALUE",
+        "import parts.inner\ndef f(): return parts.inner.VALUE",
+        "from parts import outer\ndef f(): return outer.inner.VALUE",
+        "import loose.part as part\ndef f(): return part.VALUE",
+    ],
+)
+def test_modules_beside_a_file_are_a_part_of_it(text):
+    files = {
+        "mine.py": text,
+        "sibling.py": "VALUE = 1",
+        "parts/__init__.py": "",
+        "parts/inner.py": "from sibling import VALUE",
+        "parts/outer.py": "from . import inner",
+        "loose/part.py": "from parts.inner import VALUE",
+    }
+    write_folder("far", files)
+    path, submitted = list(sys.path), loader.pin("far/mine.py:f")
+    Path("far/sibling.py").write_text("VALUE = 2")
+    assert loader.pin("far/mine.py:f") != submitted
+    assert loader.load("far/mine.py:f")() == 2
+    assert loader.load(submitted)() == 1
+    assert sys.path == path
+    assert {"sibling", "parts", "loose"}.isdisjoint(sys.modules)
+
+
+def test_a_stored_sibling_is_trusted_only_if_its_file_is_unchanged(monkeypatch):
+    write_folder("far", {"mine.py": "from sibling import f", "sibling.py": "f = int"})
+    name = loader.pin("far/mine.py:f")
+    sources = loader.sources_used_by([name])
+    for text, is_trusted in ("f = int", True), ("f = float", False):
+        monkeypatch.setattr(loader, "_trusted_sources", {})
+        Path("far/sibling.py").write_text(text)
+        loader.trust_if_unchanged(sources)
+        assert loader.is_trusted(name) == is_trusted
+
+
 @pytest.mark.parametrize(
     ("text", "remedy"),
     [
-        (
-            "import sibling",
-            "in one file, install it as a package, or add .* PYTHONPATH",
-        ),
-        ("from sibling import VALUE", "sibling is in the same folder"),
+        ("from numpy import VALUE", "numpy.py is hidden by an installed module"),
         ("from .sibling import VALUE", "refer to it as 'package.module:name'"),
     ],
 )
 def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):
-    Path("far").mkdir()
-    Path("far/sibling.py").write_text("VALUE = 1")
-    Path("far/mine.py").write_text(text)
+    write_folder("far", {"mine.py": text, "sibling.py": "VALUE = 1", "numpy.py": ""})
     with pytest.raises(ConfigError, match=remedy):
         loader.load("far/mine.py:f")
 
