@@ -263,7 +263,8 @@ def _calibrate(
     study: Study, machine: Machine | None, results: Path, *, progress: bool
 ) -> Study:
     """Return the study with its pilot's choices for the settings that it omits."""
-    from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+    from dsgd_bench.study.pilot.calibration import calibrate
+    from dsgd_bench.study.pilot.setup import PilotSetup
 
     announce = printing.print_stderr if progress else lambda _: None
     return calibrate(study, PilotSetup(results, machine, announce))

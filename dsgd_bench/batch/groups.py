@@ -99,6 +99,9 @@ class TrialGroup:
         Estimated peak size of one job's checkpoints.
     confirms : bool
         Whether the job runs with ``--confirm``.
+    command, piloted : tuple of str, and tuple of Trial
+        For the job of a pilot, the words of its ``submit`` and the study's trials.
+        Then `trials` only gives its size.
     """
 
     trials: tuple[Trial, ...]
@@ -109,6 +112,8 @@ class TrialGroup:
     result_bytes: float | None = None
     checkpoint_bytes: float = 0.0
     confirms: bool = False
+    command: tuple[str, ...] = ()
+    piloted: tuple[Trial, ...] = ()
 
     @property
     def ranks(self) -> int:

@@ -32,8 +32,8 @@ def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
             str(group.jobs),
             format_duration(group.batch.seconds),
             "unknown" if group.seconds is None else format_duration(group.seconds),
-            _format_hours(group.core_hours),
-            _format_hours(group.max_core_hours),
+            format_hours(group.core_hours),
+            format_hours(group.max_core_hours),
         )
     console = create_console()
     console.print(table)
@@ -53,7 +53,7 @@ def _describe_totals(groups: Sequence[TrialGroup]) -> Iterator[str]:
         node_hours = sum(group.nodes * group.max_hours for group in groups)
         yield (
             "the nodes are exclusive, so your site may bill their unused cores too: "
-            f"{_format_hours(node_hours)} node-hours at most"
+            f"{format_hours(node_hours)} node-hours at most"
         )
     if restarts := max((group.batch.restarts for group in groups), default=0):
         yield f"the maxima include {pluralize(restarts, 'restart')} of every job"
@@ -70,12 +70,12 @@ def _describe_hours(
     limit = sum(count(group) * group.max_hours for group in groups)
     if estimate and estimate > limit:
         return (
-            f"{_format_hours(estimate)} {unit}-hours estimated to finish, but the time "
-            f"limits allow {_format_hours(limit)} at most"
+            f"{format_hours(estimate)} {unit}-hours estimated to finish, but the time "
+            f"limits allow {format_hours(limit)} at most"
         )
     return (
-        f"{_format_hours(estimate)} {unit}-hours estimated, "
-        f"{_format_hours(limit)} at most"
+        f"{format_hours(estimate)} {unit}-hours estimated, "
+        f"{format_hours(limit)} at most"
     )
 
 
@@ -104,7 +104,8 @@ def _describe_assumptions(groups: Sequence[TrialGroup]) -> Iterator[str]:
         yield "the gradient time is not known, so the jobs may not fit their time limit"
 
 
-def _format_hours(hours: float | None) -> str:
+def format_hours(hours: float | None) -> str:
+    """Format hours with three digits, or as unknown."""
     if hours is None:
         return "unknown"
     return f"{hours:.3g}" if hours < 100 else f"{hours:.0f}"

@@ -2,18 +2,21 @@
 
 import argparse
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from dsgd_bench.config import networks, read_study, select_ranks
 from dsgd_bench.config.cells import problem_parts, resolve, throttle
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
-from dsgd_bench.io.phrases import format_roughly
+from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import durations, plan, process_count, search_runs
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import durations, plan, process_count, search_runs, workload_costs
 from dsgd_bench.study.pilot import calibration, duration
-from dsgd_bench.study.pilot.runs import list_references
+from dsgd_bench.study.pilot.runs import is_workload, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.pilot.target_steps import read_steps
 
 PREVIEW_NOTE = (
     "dsgd-bench: a pilot will first choose the settings that the study leaves open"
@@ -45,11 +48,12 @@ class Remedy(NamedTuple):
 
 
 def announce(
-    study: Study, arguments: argparse.Namespace, machine: Machine, *, is_preview: bool
+    study: Study, arguments: argparse.Namespace, setup: PilotSetup, *, is_preview: bool
 ) -> float | None:
     """Print the duration of a study that needs a pilot; return the pilot's seconds."""
-    pilot = _estimate_pilot(study, arguments, machine)
-    total = _add_trials(pilot, study, arguments, machine)
+    machine = setup.machine or Machine()
+    pilot = _estimate_pilot(study, setup)
+    total = _add_trials(pilot, study, arguments, setup)
     if is_preview and pilot is None:
         printing.print_stderr(f"{PREVIEW_NOTE}; its duration cannot be estimated here")
     elif is_preview and pilot is not None:
@@ -59,34 +63,53 @@ def announce(
             f"A pilot of about {format_roughly(pilot)} comes first; with the trials, "
             f"about {format_roughly(total)}."
         )
+    for part in problem_parts.list_unpiloted(study).values():
+        if is_workload(part) and (runs := duration.forecast(part, setup).runs):
+            printing.print_stderr(_describe_runs(runs))
+            if not (is_preview or setup.uses_mpi(part)):
+                setup.admit(pilot)
+    states_cost = setup.machine and (is_preview or arguments.nodes_of == "machine")
+    if states_cost and workload_costs.is_large_model(study, machine):
+        return pilot
     may_be_long = total is None and any(map(search_runs.needs_gpu, study.trials))
     if may_be_long or (total or 0) > LONG_SECONDS:
-        lines = list(_advise(study, arguments, machine, total))
+        lines = list(_advise(study, arguments, setup, total))
         for line in ["To shorten this, add any of these:", *lines] if lines else ():
             printing.print_stderr(line)
     return pilot
 
 
-def _estimate_pilot(
-    study: Study, arguments: argparse.Namespace, machine: Machine
-) -> float | None:
-    launcher = None if arguments.nodes_of == "network" else machine
-    results = getattr(arguments, "results", None)
-    estimates = [
-        duration.estimate_seconds(part, launcher)
-        for part in problem_parts.list_unpiloted(study).values()
-        if not (results and calibration.find_record(part, results))
-    ]
+def _describe_runs(runs: Sequence[Trial]) -> str:
+    ranks = pluralize(max(trial.mpi_ranks for trial in runs), "rank")
+    place = "in the simulator" if runs[0].network else f"on up to {ranks}"
+    return (
+        f"Pilot: about {pluralize(len(runs), 'run')} {place}. They are stored, so the "
+        "same command resumes."
+    )
+
+
+def _estimate_pilot(study: Study, setup: PilotSetup) -> float | None:
+    estimates = []
+    for part in problem_parts.list_unpiloted(study).values():
+        is_found = setup.results.is_dir() and calibration.find_record(
+            part, setup.results, setup.max_ranks
+        )
+        if not is_found:
+            estimates.append(duration.estimate_seconds(part, setup))
     return _sum_if_known(estimates)
 
 
 def _add_trials(
-    pilot: float | None, study: Study, arguments: argparse.Namespace, machine: Machine
+    pilot: float | None, study: Study, arguments: argparse.Namespace, setup: PilotSetup
 ) -> float | None:
-    """Add the trials that the command itself runs, at their budget before the pilot."""
+    """Add the trials that the command itself runs, at their likely budgets."""
     if pilot is None or arguments.nodes_of == "machine":
         return pilot
-    processes = 1
+    for index, part in problem_parts.list_unpiloted(study).items():
+        if is_workload(part):
+            chosen = duration.forecast(part, setup).chosen
+            study = calibration.apply_record(study, chosen, index)
+    processes, machine = 1, setup.machine or Machine()
     if arguments.nodes_of == "network":
         study = networks.with_simulated_network(study, arguments.profile)
         costs = plan.estimate_costs(study)
@@ -104,29 +127,36 @@ def _sum_if_known(estimates: Sequence[float | None]) -> float | None:
 
 
 def _advise(
-    study: Study, arguments: argparse.Namespace, machine: Machine, total: float | None
+    study: Study, arguments: argparse.Namespace, setup: PilotSetup, total: float | None
 ) -> Iterator[str]:
     """Yield a line for each remedy that helps, with the duration that remains."""
-    for remedy in _list_remedies(study, arguments.set):
+    for remedy in _list_remedies(study, arguments.set, setup.results):
         line = f"    {remedy.options}  # {remedy.effect}"
         if total is None or not remedy.changes:
             yield line
             continue
         try:
             changed = read_study(study, remedy.changes)
-            pilot = _estimate_pilot(changed, arguments, machine)
-            shorter = _add_trials(pilot, changed, arguments, machine)
+            pilot = _estimate_pilot(changed, setup)
+            shorter = _add_trials(pilot, changed, arguments, setup)
         except ConfigError:  # it does not suit the study's other settings
             continue
         if shorter is not None and shorter < (1 - MIN_SAVING) * total:
             yield f"{line}; about {format_roughly(shorter)}"
 
 
-def _list_remedies(study: Study, given: Sequence[str]) -> Iterator[Remedy]:
+def _list_remedies(
+    study: Study, given: Sequence[str], results: Path
+) -> Iterator[Remedy]:
     """Yield the remedies that do not conflict with the `given` overrides."""
     *_, part = problem_parts.list_unpiloted(study).values()
     reference, open_keys = list_references(part)[0], resolve.list_for_pilot(part)
-    if open_keys and reference.budget.samples:
+    steps = read_steps(calibration.with_target_steps(part, results))
+    if steps and resolve.TARGET in open_keys:
+        steps = max(1, steps // BUDGET_DIVISOR)
+        changes = [f"tune.target_steps={steps}"]
+        yield Remedy(f"--target-steps {steps}", changes, "a quarter of the training")
+    elif open_keys and reference.budget.samples:
         samples = max(1, reference.budget.samples // BUDGET_DIVISOR)
         change = f"study.budget.samples={samples}"
         yield Remedy(f"--set {change}", [change], "a quarter of the training")

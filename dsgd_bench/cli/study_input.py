@@ -175,6 +175,7 @@ def print_data_assumptions(study: "Study") -> None:
 def describe_options(study: "Study") -> Iterator[str]:
     """Yield what was left out, and how options that are easy to mistype were read."""
     from dsgd_bench.analysis import stand_in
+    from dsgd_bench.cli import applied_rates
     from dsgd_bench.config.cells import node_forms, requests
     from dsgd_bench.config.overrides.model_options import DILUTED
 
@@ -184,6 +185,7 @@ def describe_options(study: "Study") -> Iterator[str]:
     if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
         yield f"digits stand in for {batches}; both must be in samples, or in tokens"
     yield from node_forms.explain_absence(study)
+    yield from applied_rates.describe(study)
     yield from _describe_sweeps(study)
 
 

@@ -11,6 +11,22 @@ ADAM_KINDS = ("adam", "torch.optim.Adam", *ADAMW_KINDS)
 TORCH_ADAMW_DECAY = 0.01
 """Default weight decay of ``torch.optim.AdamW``."""
 
+DECAY_FACTOR = "decay factor"
+"""The option by which `trial.pytorch.factory` scales every group's weight decay."""
+
+
+def find_family(spec: OptimizerSpec) -> str:
+    """Return "adamw" or "adam" for those families of optimizers, and otherwise ""."""
+    if spec.kind in ADAM_KINDS:
+        return "adamw" if spec.kind in ADAMW_KINDS else "adam"
+    return spec.family if spec.uses_torch else ""
+
+
+def has_unknown_family(trial: Trial) -> bool:
+    """Return whether a trial's rate depends on a family that only building shows."""
+    spec = trial.optimizer
+    return spec.scaling == "auto" and spec.uses_torch and not find_family(spec)
+
 
 def scale_optimizer(
     trial: Trial, workers: int, facts: Facts | None = None
@@ -24,7 +40,7 @@ def scale_optimizer(
 
     rule = scaling_rule(
         trial.algorithm.kind,
-        "adamw" if spec.kind in ADAM_KINDS else "sgd",
+        "adamw" if find_family(spec) else "sgd",
         workers,
         settings=trial.algorithm.settings,
         facts=facts,
@@ -32,8 +48,11 @@ def scale_optimizer(
     reference = spec.reference_batch or batch
     lr = spec.lr * rule.rate_factor(min(batch, reference), reference)
     spec = structs.replace(spec, lr=lr, reference_batch=0, scaling="linear")
-    if spec.kind not in ADAMW_KINDS:  # the decay is then a part of the gradient
+    if find_family(spec) != "adamw":  # the decay is then a part of the gradient
         return spec
+    if spec.kind not in ADAMW_KINDS:
+        factor = {DECAY_FACTOR: rule.decay_factor} if rule.decay_factor != 1 else {}
+        return structs.replace(spec, options=spec.options | factor)
     if not spec.uses_torch:
         return structs.replace(spec, weight_decay=spec.weight_decay * rule.decay_factor)
     decay = spec.options.get("weight_decay", TORCH_ADAMW_DECAY) * rule.decay_factor

@@ -13,6 +13,7 @@ EFFECTIVE_KEYS = (
     "lr",
     "reference_batch",
     "scaling",
+    "family",
     "clip",
     "schedule",
     "raw_lr",

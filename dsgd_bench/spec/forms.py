@@ -77,6 +77,9 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether the default condition runs beside a list of rates.
     alone : bool
         Whether the undisturbed condition, from which they are derived, is left out.
+    padded : bool
+        Whether the model is padded to `parameters`. If not, it keeps its size and its
+        gradient time; a command selects that if a workload's algorithm compresses.
     """
 
     parameters: Annotated[int, Meta(ge=0, le=MAX_VECTOR_LENGTH)] = 2_560_000
@@ -85,6 +88,7 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
     throttled: bool | None = None
     keep_default: bool = False
     alone: bool = False
+    padded: bool = True
 
     @property
     def listed_rates(self) -> tuple[float, ...]:

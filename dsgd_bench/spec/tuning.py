@@ -12,6 +12,7 @@ from dsgd_bench.spec.ranges import (
     NonNegativeInt,
     PositiveFloat,
     PositiveSeconds,
+    SampleSize,
     Seconds,
     Seed,
 )
@@ -19,6 +20,8 @@ from dsgd_bench.spec.ranges import (
 Backend = Literal["simulator", "mpi"]
 
 Origin = Literal["written", "searched", "formula", "pilot", "default"]
+
+Family = Literal["", "adam", "adamw"]
 
 Crossing = Literal["first", "sustained"]
 
@@ -107,6 +110,10 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether a target, learning rate or budget that the study omits is chosen for
         it: by `reuse` for the problem that was searched, and otherwise by a short
         pilot with all-reduce.
+    target_steps : int
+        Steps of all-reduce on ``study.reference_ranks`` after which the pilot takes
+        the target; the budgets follow. With 0, they are those of the folder's first
+        pilot, or else 160, and 1,600 for a workload on more than 8 ranks.
     """
 
     trials: Annotated[int, Meta(ge=4, le=1000)] = 20
@@ -119,6 +126,7 @@ class TuneSpec(Struct, frozen=True, forbid_unknown_fields=True):
     algorithms: dict[str, AlgorithmTuneSpec] = {}
     reuse: str = ""
     pilot: bool = False
+    target_steps: Annotated[int, Meta(ge=0, le=10**8)] = 0
 
 
 class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
@@ -128,11 +136,17 @@ class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
     ----------
     target_loss, lr, samples : float, float and int, or None
         ``measure.target.loss``, ``optimizer.lr`` and ``study.budget.samples``.
+    sample : int or None
+        ``measure.sample``.
+    families : dict
+        ``optimizer.family`` by ``optimizer.kind``.
     """
 
     target_loss: FiniteFloat | None = None
     lr: PositiveFloat | None = None
     samples: LargePositiveInt | None = None
+    sample: SampleSize | None = None
+    families: dict[str, Family] = {}
 
 
 class LrPoint(Struct, frozen=True, array_like=True):

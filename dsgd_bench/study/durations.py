@@ -77,6 +77,11 @@ def estimate_evaluation(trial: Trial) -> float:
     return _time_problem(_isolate_problem(trial).to_json())[1]
 
 
+def estimate_gradient(trial: Trial) -> float:
+    """Return the CPU time of one gradient, for a trial on the CPU."""
+    return _time_problem(_isolate_problem(trial).to_json())[0]
+
+
 def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | None:
     if trial.compute.device != "cpu" or trial.reads_images:
         if trial.network:
@@ -91,7 +96,7 @@ def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | Non
     if trial.measure.stop_at_target and not is_search:
         steps *= STOPPED_BUDGET
     computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
-    evaluating = evaluation * _count_evaluations(cost, is_search=is_search)
+    evaluating = evaluation * count_evaluations(cost, is_search=is_search)
     if trial.network is not None:
         facts = ALGORITHMS[trial.algorithm.kind]
         step = tuning_cost.estimate_step_overhead(trial.flat(), facts, model_bytes)
@@ -117,14 +122,16 @@ def _estimate_start(trial: Trial, machine: Machine, cores: float) -> float:
     return plan.TRIAL_OVERHEAD_SECONDS + imports * TORCH_IMPORT_SECONDS * ranks_per_core
 
 
-def _count_evaluations(cost: plan.TrialCost, *, is_search: bool) -> float:
+def count_evaluations(cost: plan.TrialCost, *, is_search: bool = False) -> float:
+    """Return the number of models that all ranks of a trial evaluate."""
     trial, limits = cost.trial, cost.evaluation
     points = limits.intervals(trial.measure) + 1
-    bisections = BISECTION_EVALUATIONS if trial.measure.has_target else 0
+    has_target = trial.measure.has_target or "target" in trial.origins  # or it will
+    bisections = BISECTION_EVALUATIONS if has_target else 0
     if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
         return points + bisections
     local_points = 0 if is_search else min(points, limits.local_points)
-    workers = min(trial.ranks, limits.workers)
+    workers = min(trial.ranks, limits.workers) if trial.network else trial.ranks
     return points + bisections + workers * (local_points + bisections / 2)
 
 

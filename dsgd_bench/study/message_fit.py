@@ -1,12 +1,19 @@
 """The forms and conditions of a model that is larger than ``[large_messages]``."""
 
-from dsgd_bench.config import read_study
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.cells import conditions, forms, protocols, resolve
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.config.validation.ballast_checks import compresses
+from dsgd_bench.spec.trial import AlgorithmSpec, Study
 
 
 def fit_to_model(study: Study) -> Study:
-    """Return the study itself, unless its model exceeds ``large_messages.parameters``.
+    """Return the study itself, unless its model should not be padded.
+
+    That holds if it exceeds ``large_messages.parameters``, or if it is a workload and
+    one of the algorithms compresses.
 
     Raises
     ------
@@ -24,16 +31,45 @@ def fit_to_model(study: Study) -> Study:
     examples = {repr(trial.problem): trial for trial in large if trial.repeat == 0}
     sizes = (plan.build_problem(trial).dimension for trial in examples.values())
     if all(size <= options.parameters for size in sizes):
+        is_padded = any(trial.compute.parameters for trial in large)
+        if is_padded and options.padded and _list_compressing(study):
+            return read_study(study, {"large_messages.padded": False})
         return study
     if forms.FORMS in study.tables and protocols.takes_additions(study.tables):
         return read_study(study, {"forms.large_problem": True})
     return read_study(study, {"large_messages.parameters": 0})
 
 
+def _list_compressing(study: Study) -> list[str]:
+    """Return a workload's algorithms that padding would leave out of the slow links."""
+    tables = sweep.alternatives(study.tables.get("problem", {}))
+    if any(table.get("kind") != "torch" for table in tables):
+        return []
+    trials, kinds = list(study.trials), {x.algorithm.kind for x in study.trials}
+    for table in sweep.alternatives(study.tables["algorithm"]):
+        named = table["kind"] if isinstance(table["kind"], list) else [table["kind"]]
+        for kind in set(named) - kinds:  # the study may have no other condition
+            trials.append(structs.replace(trials[0], algorithm=_build(kind)))
+    return sorted({trial.algorithm.kind for trial in trials if compresses(trial)})
+
+
+def _build(kind: str) -> AlgorithmSpec:
+    settings = ALGORITHMS[kind].settings
+    return AlgorithmSpec(kind, {key: default for key, (_, default) in settings.items()})
+
+
 def describe_change(fitted: Study) -> str:
     """Return the note for a study that `fit_to_model` has changed."""
+    options = conditions.read_options(fitted.tables)
+    has_own_size = conditions.read_further(fitted.tables).has_own_size
+    if options and not (options.padded or has_own_size):
+        names = ", ".join(_list_compressing(fitted))
+        return (
+            f"padding would falsify the compression of {names}, so the model keeps its "
+            "own size on slow links, for all algorithms"
+        )
     reason = "the model has more parameters than [large_messages], so"
-    if conditions.read_options(fitted.tables):
+    if options:
         return (
             f"{reason} it keeps its size there, and every condition also tries "
             "overlap, 16 bits and accumulation"

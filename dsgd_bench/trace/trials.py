@@ -39,6 +39,9 @@ SUPERSEDED = "_superseded"
 PROBES = "_probes"
 """Subfolder of a study for the probes of its forms; read only if it is named."""
 
+PILOT_RUNS = "_pilot"
+"""Subfolder of a study for the runs of its pilot; read only if it is named."""
+
 
 class TrialLocator:
     """Lookup of the trial folders of one study, including those of earlier versions.
@@ -180,7 +183,7 @@ def find(folder: Path) -> list[TrialFolder]:
             trial_paths.append(current)
         for entry in entries if depth else ():
             path = current / entry.name
-            if entry.name in (SUPERSEDED, PROBES) or not path.is_dir():
+            if entry.name in (SUPERSEDED, PROBES, PILOT_RUNS) or not path.is_dir():
                 continue
             if path.is_symlink():
                 linked.append((path, SYMLINK_DEPTH if depth < 0 else depth - 1))

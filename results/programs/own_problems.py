@@ -36,7 +36,8 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.pilot.baseline import search_rate
-from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+from dsgd_bench.study.pilot.calibration import calibrate
+from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked.grid_search import compare, search_grid
 from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import train

@@ -33,7 +33,8 @@ from dsgd_bench.spec.trial import (
     ShardsSpec,
     Trial,
 )
-from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+from dsgd_bench.study.pilot.calibration import calibrate
+from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked.problem import RunSettings
 
 FILE = "reference/sweep-checks.csv"

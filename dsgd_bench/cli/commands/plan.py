@@ -70,6 +70,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
+    from dsgd_bench.cli import sweep_costs
     from dsgd_bench.study import allocation, preparation
     from dsgd_bench.study.plan import capacity_warnings
 
@@ -77,6 +78,7 @@ def execute(arguments: argparse.Namespace) -> int:
     if not allocation.batch_allocation(machine):
         allocation.check_ranks_per_node(study, machine)
     print_plan(study, machine, arguments.pilot_seconds)
+    printing.print_lines(sweep_costs.describe(study, arguments, machine))
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
@@ -276,7 +278,7 @@ def _settings_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
         trial = first.trial
         applied = describe_applied(trial, ALGORITHMS[trial.algorithm.kind])
         for name, key in resolve.KEYS.items():
-            if key in pending[trial.cell.problem] and trial.origins[name] == "default":
+            if key in pending[trial.cell.problem] and trial.origins[name] != "written":
                 applied[name] = "not yet chosen (pilot)"
         algorithm = f"{label}, {sweep_label}" if sweep_label else label
         lines.append((algorithm, ranks, *applied.values()))

@@ -20,6 +20,7 @@ from dsgd_bench.cli.arguments import (
     add_study_arguments,
 )
 from dsgd_bench.cli.benchmark_options import add_benchmark_options
+from dsgd_bench.cli.exit_codes import STOPPED
 from dsgd_bench.cli.interruption import advise_on_interrupt
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.repeat_option import add_confirm_option, add_until_significant
@@ -40,7 +41,7 @@ from dsgd_bench.cli.study_input import (
 )
 from dsgd_bench.cli.study_outcome import report_early, report_outcome
 from dsgd_bench.cli.tune_option import add_tune_option, replace_with_tuned
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, StoppedError
 from dsgd_bench.host import environment
 from dsgd_bench.host.garbage import collection_paused
 from dsgd_bench.io import printing
@@ -226,6 +227,7 @@ def _read_inputs_in_job(
     from dsgd_bench.trial.scoring.snapshot_budget import tightest_node
 
     arguments.long_wait = partial(rank_process.heartbeat_only_watchdog, fabric)
+    arguments.run_on_ranks = partial(_run_pilot_on_ranks, fabric)
     arguments.rank_nodes = fabric.nodes()
     arguments.gather_gpus = cache(partial(gpu_fit.gather_gpus, fabric))
     node_sizes = [*Counter(arguments.rank_nodes).values()]
@@ -239,6 +241,21 @@ def _read_inputs_in_job(
         _note_mismatch(study, arguments, node_sizes)
         print_data_assumptions(study)
     return study, machine
+
+
+def _run_pilot_on_ranks(
+    fabric: "MpiFabric", runs: "Study", machine: Machine, folder: Path
+) -> "StudyOutcome":
+    """Run a round of the pilot's runs on the ranks of the job. Collective."""
+    from dsgd_bench.problems import first_rank
+    from dsgd_bench.study import inside_job
+    from dsgd_bench.study.process_pool import SilentDisplay
+
+    # Unlike the reading of the study, a run may leave ranks out.
+    with first_rank.shared_with(0, lambda value: [value]):
+        return inside_job.run_study_in_mpi_job(
+            runs, machine, folder, SilentDisplay(), fabric
+        )
 
 
 def _prefer_own_gpus(
@@ -303,6 +320,10 @@ def _run_in_job(arguments: argparse.Namespace) -> int:
                     outcome, study, mllog=arguments.mllog, output=output
                 )
             fabric.barrier()
+    except StoppedError as error:  # every rank raises it, when the pilot is stopped
+        if fabric.rank == 0:
+            printing.print_stderr(f"dsgd-bench: {error}")
+            code = STOPPED
     except Exception as error:  # noqa: BLE001 - otherwise the other ranks would hang
         rank_process.abort_job(fabric, error)
     rank_process.finalize(fabric)

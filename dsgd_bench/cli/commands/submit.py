@@ -81,6 +81,7 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="submit only the trials that failed, or did not fit their job",
     )
+    command.add_argument("--pilot-job", type=Path, help=argparse.SUPPRESS)
     add_confirm_option(command)
     add_tune_option(command)
     add_rerun_legacy_option(command)
@@ -92,10 +93,22 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
+    from dsgd_bench.cli import sweep_costs
+    from dsgd_bench.config import shipped
     from dsgd_bench.study.reuse import adoption
+    from dsgd_bench.study.submission import pilot_job
     from dsgd_bench.trace import pending
 
+    if job := arguments.pilot_job:
+        machine_file = shipped.machine_file(arguments.machine)
+        arguments.machine = pilot_job.restore_files(job, machine_file)
     submission = _read_submission(arguments, warn=True)  # before the tuning
+    costs = sweep_costs.describe(submission.study, arguments, submission.machine)
+    for line in costs:  # a preview's output is a script
+        (printing.print_stderr if arguments.dry_run else printing.print_line)(line)
+    if "due_pilot" in arguments:
+        _submit_pilot(submission, arguments)
+        return 0
     if replace_with_tuned(arguments):
         submission = _read_submission(arguments, warn=False)
     machine, results = submission.machine, submission.results
@@ -121,6 +134,31 @@ def execute(arguments: argparse.Namespace) -> int:
         rerun_disturbed=arguments.rerun_disturbed,
     )
     return 0
+
+
+def _submit_pilot(submission: Submission, arguments: argparse.Namespace) -> None:
+    """Submit the job that continues the pilot, unless there is one."""
+    from dsgd_bench.study.submission import pilot_job, submit
+
+    due, own = arguments.due_pilot, arguments.pilot_job
+    _warn_about_unrequested_gpus(submission)
+    _warn_about_missing_cupy(submission)
+    with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
+        if job := pilot_job.find_active(submission, due, own):
+            printing.print_line(f"nothing to submit: the pilot is in the job {job}")
+        else:
+            is_widest = arguments.tune or own is not None
+            group = pilot_job.build_group(
+                submission, due, arguments.command_words, is_widest=is_widest
+            )
+            (record,) = submit.submit_groups(submission, [group])
+            printing.print_line(
+                f"job {record.job}: the pilot on {pluralize(record.ranks, 'rank')}, "
+                f"nodes: {record.nodes}; it then submits the trials. If it ends "
+                "earlier, as after its last restart, submit again."
+            )
+    folder = shlex.quote(os.path.relpath(submission.folder))
+    printing.print_line(f"follow the progress with: dsgd-bench status {folder}")
 
 
 def _request_confirmation(submission: Submission, *, dry_run: bool) -> Submission:

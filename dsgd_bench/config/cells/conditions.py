@@ -101,7 +101,8 @@ class FurtherConditions(NamedTuple):
     def _derive_large_messages(
         self, plain: Trial, options: LargeMessagesSpec
     ) -> Iterator[DerivedCondition]:
-        has_ballast = plain.compute.mode == "emulated" and not self.has_own_size
+        may_pad = options.padded and not self.has_own_size
+        has_ballast = plain.compute.mode == "emulated" and may_pad
         seconds = options.seconds or plain.compute.seconds
         size = {"parameters": options.parameters, "seconds": seconds}
         ballast: Table = {"compute": size} if has_ballast else {}

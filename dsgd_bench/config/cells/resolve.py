@@ -14,6 +14,7 @@ from msgspec import structs
 from dsgd_bench.config import batch_scaling, former_sweep, study_keys, sweep, tuned
 from dsgd_bench.config.cells import forms, protocols, reused_searches, searches
 from dsgd_bench.config.overrides import budgets
+from dsgd_bench.config.rate_scaling import has_unknown_family
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
@@ -24,7 +25,7 @@ PILOT, ROWS, PROBLEMS = "pilot", "searches", "problems"
 """The table into which `study.pilot` writes its choices, its key for rows, and its key
 for one such table per part of the study; see `problem_parts`."""
 
-TARGET, BUDGET = "measure.target", "study.budget"
+TARGET, BUDGET, SAMPLE = "measure.target", "study.budget", "measure.sample"
 LR, MOMENTUM, SCALING = "optimizer.lr", "optimizer.momentum", "optimizer.scaling"
 
 KEYS = {"target": TARGET, "rate": LR, "budget": BUDGET}
@@ -41,6 +42,10 @@ DIGITS_DEFAULTS: Table = {
 
 BUDGET_STEPS = 384
 """Default budget of another problem, in steps on ``study.reference_ranks``."""
+
+TARGET_STEPS, LATE_TARGET_STEPS, MAX_EARLY_RANKS = 160, 1600, 8
+"""The steps to the target for which that budget holds, and the default for a workload
+on more ranks, whose large batches an early target would misjudge."""
 
 
 @dataclass(frozen=True)
@@ -65,6 +70,10 @@ class Sources:
     def resolve(self, cell: Table, build: Callable[[Table], Trial]) -> Trial:
         """Return the trial of a table without sweeps, with its `Trial.origins`."""
         trial = build(with_values(cell, self.defaults | self.piloted))
+        if has_unknown_family(trial):
+            family = _read_choices(self.tables).families.get(trial.optimizer.kind, "")
+            optimizer = structs.replace(trial.optimizer, family=family)
+            trial = structs.replace(trial, optimizer=optimizer)
         protocol = self.protocol
         if protocol and protocol.is_recorded:
             trial = structs.replace(trial, protocol=protocol.version)
@@ -83,7 +92,7 @@ class Sources:
         return trial
 
     def _find_origin(self, cell: Table, key: str) -> Origin:
-        if not _is_open(cell, key):
+        if not is_open(cell, key):
             return "written"
         return "pilot" if key in self.piloted else "default"
 
@@ -96,7 +105,11 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     ConfigError
         If ``[tune]`` is invalid, or a pilot has no reference size.
     """
-    if tuned.SEARCH in tables or not tuned.tune_options(tables).pilot:
+    if tuned.SEARCH in tables:
+        return Sources(tables)
+    options = tuned.tune_options(tables)
+    if not options.pilot:
+        _reject_target_steps(options.target_steps, "the study has no tune.pilot")
         return Sources(tables)
     protocol = protocols.find(tables)
     defaults: Table = {}
@@ -106,8 +119,9 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     elif protocol is None:
         defaults = reused_searches.read_defaults(tables, folder)
     if defaults:
+        _reject_target_steps(options.target_steps, "this problem's searches need none")
         return Sources(tables, defaults, is_searched=True, protocol=protocol)
-    if _is_open(tables, "study.reference_ranks"):
+    if is_open(tables, "study.reference_ranks"):
         raise ConfigError(
             "tune.pilot chooses the rate and the budget for study.reference_ranks, "
             "which is missing: set it to a number of ranks, such as 8"
@@ -117,8 +131,9 @@ def read_sources(tables: Table, folder: Path) -> Sources:
         * _read_largest(tables, "problem.batch", ProblemSpec("").batch)
         * _read_largest(tables, "compute.accumulation", 1)
     )
-    defaults = {BUDGET: {"samples": BUDGET_STEPS * global_batch}, SCALING: "auto"}
-    if _is_open(tables, MOMENTUM):
+    steps = -(-BUDGET_STEPS * (options.target_steps or TARGET_STEPS) // TARGET_STEPS)
+    defaults = {BUDGET: {"samples": steps * global_batch}, SCALING: "auto"}
+    if is_open(tables, MOMENTUM):
         defaults[MOMENTUM] = DEFAULT_MOMENTUM
     problems = _list_tables(tables, "problem.file")
     if protocol and protocol.trims_tables and all(map(_needs_trimming, problems)):
@@ -127,20 +142,29 @@ def read_sources(tables: Table, folder: Path) -> Sources:
     return Sources(_keep_own_rates(tables), defaults, piloted, protocol=protocol)
 
 
+def _reject_target_steps(steps: int, reason: str) -> None:
+    if steps:
+        raise ConfigError(
+            f"--target-steps (tune.target_steps) applies to a pilot, but {reason}: "
+            "set measure.target instead, or give your model with --workload"
+        )
+
+
 def list_for_pilot(study: Study) -> list[str]:
     """Return the keys that the pilot of a study with one part has yet to choose."""
     sources = read_sources(study.tables, study.path.parent)
     if sources.is_searched or not sources.defaults:
         return []
     tables = with_pilot(study.tables)
-    return [key for key in KEYS.values() if _is_open(tables, key)]
+    return [key for key in KEYS.values() if is_open(tables, key)]
 
 
 def needs_pilot(study: Study) -> bool:
-    """Return whether that pilot has yet to choose a key, or to search an algorithm."""
+    """Return whether that pilot has yet to choose a key, a rate or a family."""
     unsearched = [x for x in study.trials if x.origins.get("rate") == "default"]
     is_added = any(searches.takes_pilot_row(trial, "sgd") for trial in unsearched)
-    return bool(list_for_pilot(study)) or (is_added and PILOT not in study.tables)
+    is_due = is_added or any(x.origins and has_unknown_family(x) for x in study.trials)
+    return bool(list_for_pilot(study)) or (is_due and PILOT not in study.tables)
 
 
 def follow_networks(trials: Sequence[Trial], tables: Table) -> list[Trial]:
@@ -181,6 +205,9 @@ def _list_rows(tables: Table) -> object:
 def with_pilot(tables: Table) -> Table:
     """Return a study's tables as if the pilot's choices were written in them."""
     others = {name: table for name, table in tables.items() if name != PILOT}
+    if PILOT in tables and tuned.TUNE in tables:  # its choices replace the steps
+        others[tuned.TUNE] = dict(tables[tuned.TUNE])
+        others[tuned.TUNE].pop("target_steps", None)
     return with_values(others, _read_pilot(tables))
 
 
@@ -215,16 +242,26 @@ def with_values(tables: Table, values: Table) -> Table:
     return tables
 
 
-def _read_pilot(tables: Table) -> Table:
-    if PILOT not in tables:
-        return {}
-    table = tables[PILOT]
+def _read_choices(tables: Table) -> PilotSpec:
+    table = tables.get(PILOT, {})
     if isinstance(table, dict):
         table = {
             key: value for key, value in table.items() if key not in (ROWS, PROBLEMS)
         }
     pilot: PilotSpec = schema.read_value(table, PilotSpec, PILOT)
+    return pilot
+
+
+def _read_pilot(tables: Table) -> Table:
+    if PILOT not in tables:
+        return {}
+    pilot = _read_choices(tables)
     values: Table = {}
+    if pilot.sample is not None:
+        values[SAMPLE] = pilot.sample
+    kinds = {str(table.get("kind")) for table in _list_tables(tables, LR)}
+    if len(kinds) == 1 and (family := pilot.families.get(kinds.pop())):
+        values["optimizer.family"] = family
     if pilot.target_loss is not None:
         values[TARGET] = {"loss": pilot.target_loss}
     if pilot.lr is not None:
@@ -279,7 +316,8 @@ def without_rate(tables: Table) -> Table:
     return tables | {"optimizer": optimizers if len(optimizers) > 1 else optimizers[0]}
 
 
-def _is_open(tables: Table, key: str) -> bool:
+def is_open(tables: Table, key: str) -> bool:
+    """Return whether a study omits a dotted key in any of its alternative tables."""
     return any(_omits(table, key, tables) for table in _list_tables(tables, key))
 
 
@@ -322,7 +360,7 @@ def _keep_own_rates(tables: Table) -> Table:
     algorithms = []
     for algorithm in _list_tables(tables, "algorithm.optimizer"):
         own = algorithm.get("optimizer")
-        if isinstance(own, dict) and "lr" in own and _is_open(tables, SCALING):
+        if isinstance(own, dict) and "lr" in own and is_open(tables, SCALING):
             algorithms.append(algorithm | {"optimizer": {"scaling": "linear"} | own})
         else:
             algorithms.append(algorithm)

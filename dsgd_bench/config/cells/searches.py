@@ -149,9 +149,7 @@ def find_search(
     """
     facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.step_rank_batches
     is_grouped = trial.ranks_per_worker > 1
-    # The models of every form of all-reduce depend only on the global batch.
-    is_baseline = BASELINE in (facts.name, facts.form_of) or facts.balances
-    kind = BASELINE if is_baseline and not facts.is_plugin else trial.algorithm.kind
+    is_baseline, kind = _is_baseline(trial), find_row_kind(trial)
     if table is None:
         if trial.optimizer.kind != "sgd" or (
             is_grouped and not protocol.takes_additions
@@ -185,6 +183,18 @@ def find_search(
         return is_unfit, size_distance, has_other_form, workers, delays
 
     return min(exact if exact or keeps_form else rows, key=distance, default=None)
+
+
+def find_row_kind(trial: Trial) -> str:
+    """Return the `Search.kind` of a trial's rows."""
+    kind = trial.algorithm.kind
+    return BASELINE if _is_baseline(trial) and not ALGORITHMS[kind].is_plugin else kind
+
+
+def _is_baseline(trial: Trial) -> bool:
+    """Return whether a trial's models depend only on the global batch."""
+    facts = ALGORITHMS[trial.algorithm.kind]
+    return BASELINE in (facts.name, facts.form_of) or facts.balances
 
 
 def read_ratio(trial: Trial, search: Search) -> float:

@@ -23,7 +23,7 @@ def rules(trial: Trial) -> Iterator[tuple[object, str]]:
         "compute.seconds",
     )
     yield (
-        _compresses(trial),
+        compresses(trial),
         "compute.parameters (--parameters) pads the model with zeros, which would "
         f"falsify the compression of {trial.algorithm.kind}: remove one of them. "
         "An algorithm without compression can send 16 bits with "
@@ -41,7 +41,8 @@ def rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
-def _compresses(trial: Trial) -> bool:
+def compresses(trial: Trial) -> bool:
+    """Return whether a built-in algorithm compresses, which padding would falsify."""
     settings = trial.algorithm.settings
     if loader.is_pinned(trial.algorithm.kind):  # its settings may mean anything
         return False

@@ -73,20 +73,20 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
         TIGHT_INTERVALS if runs.is_stacked and not has_budget else BUDGET_INTERVALS
     )
     interval = runs.budget_epochs / BUDGET_INTERVALS
+    budget = intervals * interval
+    if runs.target_steps:
+        interval = runs.target_epochs / MEDIAN_INTERVALS
     momentum = derived_rows.find_momentum(
         batches, runs.reference.optimizer, runs.protocol
     )
     lr = _minimize_loss(runs, batches, momentum, MEDIAN_INTERVALS * interval)
-    budget = intervals * interval
     seeds = runs.list_seeds(16, 3)
     if not runs.is_stacked:  # a seed may determine the data, and their lowest loss
         seeds.append(runs.reference.seed)
     for _ in range(rules.MAX_MOVES):
         settings = [RunSettings(lr, momentum, seed) for seed in seeds]
         curves = runs.train_baseline(batches, budget, settings, intervals=intervals)
-        full = [
-            LossCurve(np.divide(c.epochs, budget), np.array(c.losses)) for c in curves
-        ]
+        full = to_loss_curves(curves, budget)
         if all(curve.has_fallen for curve in full):
             break
         lr /= 2
@@ -121,6 +121,11 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     return Baseline(target, searches, warning)
 
 
+def to_loss_curves(curves: Sequence[Curve], budget: float) -> list[LossCurve]:
+    """Return the curves of runs of `budget` epochs in the form that `rules` reads."""
+    return [LossCurve(np.divide(c.epochs, budget), np.array(c.losses)) for c in curves]
+
+
 def choose_target(curves: Sequence[Curve], interval: float) -> float:
     """Return a loss that other seeds meet too; an `interval` is in epochs."""
 
@@ -128,7 +133,8 @@ def choose_target(curves: Sequence[Curve], interval: float) -> float:
         return [np.interp(intervals * interval, c.epochs, c.losses) for c in curves]
 
     # Every seed of the study evaluates another sample of a large data set.
-    error = 2 * float(np.median([curve.error for curve in curves]))
+    # A single batch gives no standard error.
+    error = 2 * float(np.median(np.nan_to_num([curve.error for curve in curves])))
     floor = max(curve.losses[-1] for curve in curves) + error
     fall = min(curve.losses[0] - curve.losses[-1] for curve in curves)
     target = max(

@@ -1,56 +1,44 @@
 """Calibration of a study: its pilot runs once, and later commands read the record."""
 
 import math
-import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from msgspec import structs
 from threadpoolctl import threadpool_limits
 
-from dsgd_bench.config import read_study, sweep, tuned
+from dsgd_bench.algorithms import BASELINE
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.cells import problem_parts, protocols, resolve
-from dsgd_bench.config.cells.resolve import BUDGET, LR, TARGET
-from dsgd_bench.config.rate_scaling import ADAM_KINDS
+from dsgd_bench.config.cells.resolve import BUDGET, LR, SAMPLE, TARGET
+from dsgd_bench.config.rate_scaling import find_family
 from dsgd_bench.errors import ConfigError, DsgdError
-from dsgd_bench.host import environment
-from dsgd_bench.io import files
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.plugins import loader
-from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import PilotSpec
 from dsgd_bench.study import message_fit, plan, results_folder, search_runs
-from dsgd_bench.study.pilot import baseline, derived_rows, other_rows, record, rules
+from dsgd_bench.study.pilot import (
+    baseline,
+    derived_rows,
+    other_rows,
+    record,
+    rules,
+    target_steps,
+    workload_rows,
+    workload_search,
+)
+from dsgd_bench.study.pilot.families import find_families
 from dsgd_bench.study.pilot.record import PilotRecord
-from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.runs import PilotRuns, is_workload, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.pilot.stored_runs import FailedRunError
 
 NO_CHOICES = PilotRecord(None, None, None)
-
-
-@dataclass(frozen=True)
-class PilotSetup:
-    """Where a pilot runs.
-
-    Attributes
-    ----------
-    results : Path
-        Parent directory of the study's results folder.
-    machine : Machine, optional
-        Launches the rank of a pilot that needs a GPU. Without it, the CPU is used.
-    announce : callable
-        Receives each line of output.
-    admit : callable
-        Receives the estimated seconds before any run, or None, and may raise an error.
-    """
-
-    results: Path
-    machine: Machine | None = None
-    announce: Callable[[str], None] = lambda _: None
-    admit: Callable[[float | None], None] = lambda _: None
 
 
 def calibrate(study: Study, setup: PilotSetup) -> Study:
@@ -63,15 +51,10 @@ def calibrate(study: Study, setup: PilotSetup) -> Study:
     return study
 
 
-def find_record(study: Study, results: Path) -> PilotRecord | None:
-    """Return the choices of an earlier pilot for a study's open settings, if any."""
-    chosen: PilotRecord | None = NO_CHOICES
-    if (target := _find_kept_target(study, results)) is not None:
-        chosen = find_record(_with_target(study, target), results)
-        return chosen and structs.replace(chosen, target_loss=target)
-    if resolve.list_for_pilot(study):
-        chosen = record.read(_locate(study, list_references(study), results))
-    return chosen and _add_rows(study, chosen, PilotSetup(results), may_run=False)
+def find_record(study: Study, results: Path, max_ranks: int = 0) -> PilotRecord | None:
+    """Return the choices for a study's open settings, unless a pilot has yet to run."""
+    setup = PilotSetup(results, max_ranks=max_ranks)
+    return _complete(with_target_steps(study, results), setup, may_run=False)
 
 
 def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
@@ -83,43 +66,137 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
         If the problem is invalid, or cannot give an answer.
     TraceError
         If the record cannot be read or written.
+    StoppedError, RunsDueError
+        See `RunStore.train`.
     """
-    if (target := _find_kept_target(study, setup.results)) is not None:
+    steps = target_steps.read_steps(study)
+    has_open_target = TARGET in resolve.list_for_pilot(study)
+    if steps and not has_open_target:
+        setup.announce("warning: the written target stands, whatever --target-steps is")
+    timed = with_target_steps(study, setup.results)
+    chosen = _complete(timed, setup, may_run=True) or NO_CHOICES
+    if has_open_target and target_steps.read_steps(timed):
+        untimed = target_steps.with_steps(study, 0)
+        if _find_first_steps(untimed, setup.results) is None:
+            steps = target_steps.read_steps(timed)
+            first = structs.replace(NO_CHOICES, target_steps=steps)
+            record.write(_locate_first_steps(untimed, setup.results), first)
+    return chosen
+
+
+def with_target_steps(study: Study, results: Path) -> Study:
+    """Return a study with its own steps, its folder's first ones, or the default."""
+    if target_steps.read_steps(study) or TARGET not in resolve.list_for_pilot(study):
+        return study
+    steps = _find_first_steps(study, results)
+    if steps is None:
+        steps = target_steps.choose_default(study)
+    return target_steps.with_steps(study, steps) if steps else study
+
+
+def _find_first_steps(study: Study, results: Path) -> int | None:
+    """Return ``tune.target_steps`` of the first pilot for a study that omits them."""
+    own = read_choices(study, results)
+    if own and not own.target_steps:  # from an earlier release
+        return 0
+    if first := record.read(_locate_first_steps(study, results)):
+        return first.target_steps
+    return 0 if own or read_choices(_without_rate(study), results) else None
+
+
+def _locate_first_steps(study: Study, results: Path) -> Path:
+    references = list_references(_without_rate(study))
+    return record.locate(results / study.name, references, ["first steps"])
+
+
+def _complete(study: Study, setup: PilotSetup, *, may_run: bool) -> PilotRecord | None:
+    """Return a study's choices with all rows; None if some need a run that may not."""
+    study, earlier = keep_target(study, setup.results)
+    if earlier:
+        target = earlier.target_loss
         setup.announce(f"The target stays at an earlier pilot's loss of {target}.")
-        chosen = obtain_record(_with_target(study, target), setup)
-        return structs.replace(chosen, target_loss=target)
-    chosen = NO_CHOICES
+        kept = _complete(study, setup, may_run=may_run)
+        return kept and structs.replace(
+            kept, target_loss=target, sample=earlier.sample or kept.sample
+        )
+    chosen: PilotRecord | None = NO_CHOICES
     if resolve.list_for_pilot(study):
-        chosen = _obtain_choices(study, setup)
-    return _add_rows(study, chosen, setup, may_run=True)
+        chosen = read_choices(study, setup.results)
+        chosen = _obtain_choices(study, setup) if may_run else chosen
+    if chosen is None:
+        return None
+    if chosen.target_steps and chosen.searches and is_workload(study):
+        chosen = _add_workload_rows(study, chosen, setup, may_run=may_run)
+    else:
+        chosen = _add_rows(study, chosen, setup, may_run=may_run)
+    if chosen and (chosen.target_steps or not resolve.list_for_pilot(study)):
+        return structs.replace(chosen, families=find_families(study))
+    return chosen
 
 
-def _find_kept_target(study: Study, results: Path) -> float | None:
-    """Return the target that a pilot chose before the study wrote its rate, if any.
+def keep_target(study: Study, results: Path) -> tuple[Study, PilotRecord | None]:
+    """Write the target that a pilot chose before the study wrote its rate, if any.
 
     A target of its own would be easier for a worse rate, and could make it look faster.
+    Returns the study, and the record of that pilot.
     """
     protocol = protocols.find(study.tables)
     has_own_rows = protocol and protocol.pilots_each_row
     if not (has_own_rows and TARGET in resolve.list_for_pilot(study)):
-        return None
-    if record.read(_locate(study, list_references(study), results)):
-        return None
-    earlier = structs.replace(study, tables=resolve.without_rate(study.tables))
-    chosen = record.read(_locate(earlier, list_references(earlier), results))
-    return chosen.target_loss if chosen else None
+        return study, None
+    earlier = read_choices(_without_rate(study), results)
+    if earlier is None or earlier.target_loss is None or read_choices(study, results):
+        return study, None
+    values: sweep.Table = {TARGET: {"loss": earlier.target_loss}}
+    if earlier.sample:
+        values[SAMPLE] = earlier.sample
+    tables = resolve.with_values(study.tables, values)
+    return read_study(structs.replace(study, tables=tables)), earlier
 
 
-def _with_target(study: Study, loss: float) -> Study:
-    tables = resolve.with_values(study.tables, {TARGET: {"loss": loss}})
-    return read_study(structs.replace(study, tables=tables))
+def _without_rate(study: Study) -> Study:
+    return structs.replace(study, tables=resolve.without_rate(study.tables))
+
+
+def read_choices(study: Study, results: Path) -> PilotRecord | None:
+    """Return the record of all-reduce's runs, which has no other algorithm's rows."""
+    return record.read(_locate(study, list_references(study), results))
 
 
 def _locate(study: Study, references: Sequence[Trial], results: Path) -> Path:
-    keys = resolve.list_for_pilot(study)
-    if gives_own_rows(study, references):
+    keys, has_own_rows = (
+        resolve.list_for_pilot(study),
+        gives_own_rows(study, references),
+    )
+    steps = target_steps.read_steps(study)
+    if steps and TARGET in keys and not (has_own_rows and BUDGET in keys):
+        keys.append(f"{steps} steps")  # otherwise, the references' budget has them
+    if has_own_rows:
         keys.append(find_protocol(study).name)
     return record.locate(results / study.name, references, keys)
+
+
+def prepare_runs(
+    study: Study, setup: PilotSetup, chosen: PilotRecord | None = None
+) -> list[PilotRuns]:
+    """Return the runs for each reference, of a new pilot or one that has `chosen`."""
+    store, families = setup.open_store(study), find_families(study)
+    largest = setup.max_ranks or math.inf
+    pilots = []
+    for reference in list_references(study):
+        if family := families.get(reference.optimizer.kind):
+            optimizer = structs.replace(reference.optimizer, family=family)
+            reference = structs.replace(reference, optimizer=optimizer)  # noqa: PLW2901
+        protocol = find_protocol(study)
+        pilots.append(
+            PilotRuns(
+                reference, store, protocol, study.tables, largest, setup.is_narrow
+            )
+        )
+    sample = chosen.sample if chosen else None
+    if chosen is None and is_workload(study):
+        sample = target_steps.limit_sample(study, pilots[0])
+    return [runs.with_sample(sample) for runs in pilots] if sample else pilots
 
 
 def find_protocol(study: Study) -> protocols.Protocol:
@@ -149,7 +226,7 @@ def _obtain_choices(study: Study, setup: PilotSetup) -> PilotRecord:
         with lock_records(path.parent), threadpool_limits(1):
             if (chosen := record.read(path)) is None:  # another job may have been first
                 results_folder.check_writable(path.parent)
-                chosen = _run_pilot(study, references, path.parent, setup)
+                chosen = _run_pilot(study, setup)
                 record.write(path, chosen)
     setup.announce(f"{subject} chose these lines. Write your own to replace them:")
     for line in _describe_choices(chosen, references[0]):
@@ -172,7 +249,7 @@ def _obtain_choices(study: Study, setup: PilotSetup) -> PilotRecord:
 def apply_record(study: Study, chosen: PilotRecord, part: int = 0) -> Study:
     """Return a study in which the open keys of one part have the pilot's values."""
     values = {key: getattr(chosen, key) for key in PilotSpec.__struct_fields__}
-    table = {key: value for key, value in values.items() if value is not None}
+    table = {key: x for key, x in values.items() if x is not None and x != {}}
     table[resolve.ROWS] = [structs.asdict(row) for row in chosen.searches]
     tables = problem_parts.with_choices(study.tables, part, table)
     return read_study(structs.replace(study, tables=tables))
@@ -183,13 +260,13 @@ def _add_rows(
 ) -> PilotRecord:
     """Return the choices with all algorithms' rows in place of all-reduce's."""
     references = list_references(study)
+    sources = resolve.read_sources(study.tables, study.path.parent)
     if not (
-        gives_own_rows(study, references) and (chosen.searches or chosen is NO_CHOICES)
+        gives_own_rows(study, references) and (chosen.searches or sources.is_searched)
     ):
         return chosen
     protocol = find_protocol(study)
-    runs = PilotRuns(references[0], setup.results, protocol=protocol)
-    sources = resolve.read_sources(study.tables, study.path.parent)
+    runs = PilotRuns(references[0], protocol=protocol)
     if sources.is_searched:  # the shipped rates do not follow a written target either
         runs = runs.with_target(sources.defaults[TARGET]["loss"])
     elif chosen.target_loss is not None:
@@ -215,6 +292,43 @@ def _add_rows(
                 checked[task.row] = row
     rows = other_rows.apply_checks(derived, checked) + added
     return structs.replace(chosen, searches=tuple(rows))
+
+
+def _add_workload_rows(
+    study: Study, chosen: PilotRecord, setup: PilotSetup, *, may_run: bool
+) -> PilotRecord | None:
+    """Return the choices with all rows; None if some need a run that may not."""
+    (runs,) = prepare_runs(study, setup, chosen)
+    if chosen.target_loss is not None:
+        runs = runs.with_target(chosen.target_loss)
+    pending: list[workload_rows.RateTask] = []
+    settle = partial(_settle, setup=setup) if may_run else pending.append
+    folder = setup.results / study.name
+    rows = workload_rows.derive_rows(study, runs, chosen.searches[0], folder, settle)
+    return None if pending else structs.replace(chosen, searches=tuple(rows))
+
+
+def _settle(task: workload_rows.RateTask, setup: PilotSetup) -> protocols.Search | None:
+    """Run a task, and add its result to its record."""
+    name = f"{name_kind(task.row.kind)} on {pluralize(task.row.ranks, 'rank')}"
+    try:
+        with threadpool_limits(1):
+            row = task.run()
+    except FailedRunError as error:
+        if task.row.kind == BASELINE:
+            raise
+        setup.announce(f"warning: {name} keeps an untested rate, because {error}")
+        return None
+    with lock_records(task.path.parent):
+        stored = (record.read(task.path) or NO_CHOICES).searches
+        batches = derived_rows.count_batches(row)
+        if all(derived_rows.count_batches(other) != batches for other in stored):
+            stored += (row,)  # unless another job was first
+            record.write(task.path, PilotRecord(None, None, None, searches=stored))
+    if row.kind != BASELINE and not row.has_reached_target:
+        setup.announce(f"warning: {name} missed the pilot's target at every rate")
+    # As in the record, so that later commands derive the same rows.
+    return PilotRecord(None, None, None, searches=(row,)).searches[0]
 
 
 def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None:
@@ -255,36 +369,46 @@ def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None
             )
 
 
-def choose_machine(study: Study, machine: Machine | None) -> Machine | None:
-    """Return the machine that launches a pilot's runs; None if they are simulated."""
-    backend = tuned.tune_options(study.tables).backend
-    needs_gpu = any(map(search_runs.needs_gpu, study.trials))
-    needs_mpi = backend == "mpi" or (backend == "auto" and needs_gpu)
-    can_launch = not environment.is_rank()
-    return machine if needs_mpi and can_launch else None
+def _run_pilot(study: Study, setup: PilotSetup) -> PilotRecord:
+    """Return the choices of a new pilot."""
+    pilots = prepare_runs(study, setup)
+    first = pilots[0]
+    if first.target_steps >= first.budget_steps:
+        raise ConfigError(
+            f"--target-steps {first.target_steps} is not within study.budget, which "
+            f"has {first.budget_steps:.0f} steps: lower it, or remove the budget"
+        )
+    return add_settings(_choose_for_all(study, pilots, setup), study, first)
 
 
-def _run_pilot(
-    study: Study, references: Sequence[Trial], folder: Path, setup: PilotSetup
+def add_settings(chosen: PilotRecord, study: Study, first: PilotRuns) -> PilotRecord:
+    """Return a new pilot's choices with the settings that its runs had."""
+    is_limited = first.reference.measure != list_references(study)[0].measure
+    return structs.replace(
+        chosen,
+        target_steps=max(1, round(first.planned_steps)),
+        sample=first.reference.measure.sample if is_limited else None,
+        families=find_families(study),
+    )
+
+
+def _choose_for_all(
+    study: Study, pilots: Sequence[PilotRuns], setup: PilotSetup
 ) -> PilotRecord:
     """Choose for each reference, and return the settings that suit all of them."""
-    keys, machine = resolve.list_for_pilot(study), choose_machine(study, setup.machine)
-    choices, errors = [], []
-    with tempfile.TemporaryDirectory(
-        prefix=files.SCRATCH_PREFIX, dir=folder
-    ) as scratch:
-        protocol = find_protocol(study)
-        pilots = [PilotRuns(x, Path(scratch), machine, protocol) for x in references]
-        has_own_rows = gives_own_rows(study, references)
+    keys, references = resolve.list_for_pilot(study), [x.reference for x in pilots]
+    has_own_rows = gives_own_rows(study, references)
+    if not is_workload(study):  # a command announces a workload's whole pilot
         _announce_start(pilots, setup, has_own_rows=has_own_rows)
-        for runs in pilots:
-            try:
-                with _blaming_problem():
-                    if has_own_rows and (chosen := _search_baseline(runs, keys)):
-                        return chosen
-                    choices.append(_choose(runs, keys))
-            except rules.NoAnswerError as error:  # other values of a sweep may work
-                errors.append(f"{error}{_describe_label(runs.reference)}")
+    choices, errors = [], []
+    for runs in pilots:
+        try:
+            with _blaming_problem():
+                if has_own_rows and (chosen := _search_baseline(study, runs, keys)):
+                    return chosen
+                choices.append(_choose(runs, keys))
+        except rules.NoAnswerError as error:  # other values of a sweep may work
+            errors.append(f"{error}{_describe_label(runs.reference)}")
     if not choices:
         raise ConfigError(f"{study.path}: {errors[0]}")
     targets = [choice.target for choice in choices if choice.target is not None]
@@ -307,8 +431,9 @@ def _announce_start(
     estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
     estimates = [estimate(runs) for runs in pilots]
     seconds = None if None in estimates else sum(filter(None, estimates))
-    setup.admit(seconds)
-    place = "on this CPU" if pilots[0].machine is None else "on one MPI rank"
+    if not pilots[0].is_on_mpi:
+        setup.admit(seconds)
+    place = "on MPI" if pilots[0].is_on_mpi else "on this CPU"
     length = rules.EXPECTED_SHORT_RUNS * rules.SHORT_FRACTION + rules.EXPECTED_FULL_RUNS
     if has_own_rows:
         length = baseline.EXPECTED_BUDGETS
@@ -318,8 +443,11 @@ def _announce_start(
     setup.announce(f"Pilot: short runs of all-reduce {place}; about {duration}.")
 
 
-def _search_baseline(runs: PilotRuns, keys: Sequence[str]) -> PilotRecord | None:
-    found = baseline.search_baseline(runs, has_budget=BUDGET not in keys)
+def _search_baseline(
+    study: Study, runs: PilotRuns, keys: Sequence[str]
+) -> PilotRecord | None:
+    search = workload_search if is_workload(study) else baseline
+    found = search.search_baseline(runs, has_budget=BUDGET not in keys)
     if found is None:  # the rules for a shared rate explain why
         return None
     first = found.searches[0]
@@ -344,6 +472,7 @@ def _choose(runs: PilotRuns, keys: Sequence[str]) -> rules.Choice:
         has_target=reference.measure.has_target,
         has_budget=BUDGET not in keys,
         guess_loss=runs.compute_guess_loss(),
+        target_at=runs.target_steps / runs.budget_steps,
     )
 
 
@@ -369,14 +498,16 @@ def _describe_label(reference: Trial) -> str:
 
 def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
     """Return TOML lines, each with the table that it belongs in, and any warnings."""
-    settings = {}
+    settings = []
     if chosen.target_loss is not None:
-        settings["measure"] = f"target = {{ loss = {chosen.target_loss} }}"
+        settings.append(("measure", f"target = {{ loss = {chosen.target_loss} }}"))
+    if chosen.sample is not None:
+        settings.append(("measure", f"sample = {chosen.sample}"))
     if chosen.lr is not None and not chosen.searches:
-        settings["optimizer"] = f"lr = {chosen.lr}"
+        settings.append(("optimizer", f"lr = {chosen.lr}"))
     if chosen.samples is not None and not chosen.searches:
-        settings["study"] = f"budget = {{ samples = {chosen.samples} }}"
-    lines = [f"    {line:32} # in [{table}]" for table, line in settings.items()]
+        settings.append(("study", f"budget = {{ samples = {chosen.samples} }}"))
+    lines = [f"    {line:32} # in [{table}]" for table, line in settings]
     if chosen.searches:
         first = chosen.searches[0]
         momentum = f", Nesterov momentum {first.momentum}" if first.momentum else ""
@@ -389,7 +520,7 @@ def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
         lines.append(
             f"    # your lr runs with optimizer.momentum = {optimizer.momentum}"
         )
-    if optimizer.scaling == "auto" and optimizer.kind in ADAM_KINDS:
+    if optimizer.scaling == "auto" and (find_family(optimizer) or chosen.families):
         lines.append(
             "Algorithms with an Adam on each of n workers get sqrt(n) times lr."
         )

@@ -1,50 +1,151 @@
-"""The duration of a whole pilot, estimated before its first run."""
+"""The runs and the duration of a pilot, estimated before its first run."""
 
-from pathlib import Path
+import math
+from typing import NamedTuple
 
 from msgspec import structs
 
 from dsgd_bench.config.cells import protocols, resolve
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import search_runs
-from dsgd_bench.study.pilot import baseline, calibration, derived_rows, other_rows
-from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
+from dsgd_bench.study import durations
+from dsgd_bench.study.pilot import (
+    baseline,
+    calibration,
+    derived_rows,
+    other_rows,
+    rules,
+    workload_rows,
+    workload_search,
+)
+from dsgd_bench.study.pilot.record import PilotRecord
+from dsgd_bench.study.pilot.runs import PilotRuns, is_workload, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.stacked.grid_search import HOLD_FACTOR
+
+TYPICAL_RATES = 4
+"""The rates of a search of three, which often finds its best at an edge."""
 
 
-def estimate_seconds(study: Study, machine: Machine | None) -> float | None:
-    """Return the seconds of a pilot and its checks; None if only a GPU can tell.
+class Forecast(NamedTuple):
+    """A workload's likely runs, and choices with which its trials cost about as much.
 
-    `machine` is that of the `calibration.PilotSetup`.
+    The choices lack the target and the rate that the pilot has yet to find.
     """
-    references = list_references(study)
-    launcher = calibration.choose_machine(study, machine)
-    pilots = [PilotRuns(trial, Path(), launcher) for trial in references]
-    has_own_rows = calibration.gives_own_rows(study, references)
+
+    runs: list[Trial]
+    chosen: PilotRecord
+
+
+def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
+    """Return the seconds of a pilot and its checks; None if only a GPU can tell."""
+    if is_workload(study):
+        runs, plain = forecast(study, setup).runs, find_plain(study)
+        if plain.compute.device != "cpu" and plain.compute.seconds:
+            runs = [with_seconds(x, plain.compute.seconds) for x in runs]
+        estimates = durations.estimate_trials(runs, setup.machine)
+        return None if None in estimates else sum(filter(None, estimates))
+    study = calibration.with_target_steps(study, setup.results)
+    pilots = calibration.prepare_runs(study, setup)
+    has_own_rows = calibration.gives_own_rows(study, list_references(study))
     is_open = bool(resolve.list_for_pilot(study))
     estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
     estimates = [estimate(runs) for runs in pilots if is_open]
-    if has_own_rows and not any(map(search_runs.needs_gpu, study.trials)):
-        protocol = calibration.find_protocol(study)
-        runs = PilotRuns(references[0], Path(), protocol=protocol)
-        tasks = other_rows.list_tasks(study, runs, _guess_rows(runs) if is_open else [])
+    if has_own_rows:
+        first = PilotRuns(pilots[0].reference, protocol=pilots[0].protocol)
+        derived = _guess_rows(first) if is_open else []
+        tasks = other_rows.list_tasks(study, first, derived)
         estimates += [task.estimate_seconds() for task in tasks]
     return None if None in estimates else sum(filter(None, estimates))
 
 
+def find_plain(study: Study) -> Trial:
+    """Return a trial with the gradient time of the study, and not of a condition."""
+    return min(study.trials, key=lambda trial: bool(trial.cell.table))
+
+
+def with_seconds(trial: Trial, seconds: float) -> Trial:
+    """Return a trial on MPI whose gradients take an emulated time."""
+    compute = structs.replace(trial.compute, mode="emulated", seconds=seconds)
+    return structs.replace(trial, compute=compute, network=None)
+
+
 def _guess_rows(runs: PilotRuns) -> list[protocols.Search]:
     """Return the rows that follow if all-reduce's search keeps the study's budget."""
-    reference, budget = runs.reference, runs.budget_epochs
-    batches = reference.ranks * reference.compute.accumulation
-    searched = structs.replace(
-        derived_rows.find_shipped_baseline(batches, runs.protocol),
-        ranks=1,
-        accumulation=batches,
-        budget=budget,
-        epochs=budget * baseline.MEDIAN_INTERVALS / baseline.BUDGET_INTERVALS,
-        protocol="",  # or the derived rows would count as searches
-    )
+    searched = [workload_search.guess_first_row(runs)]
     return [
-        derived_rows.derive(row, [searched], reference.optimizer, runs.protocol)
+        derived_rows.derive(row, searched, runs.reference.optimizer, runs.protocol)
         for row in runs.protocol.read_searches()
     ]
+
+
+def forecast(study: Study, setup: PilotSetup) -> Forecast:
+    """Return the runs of a workload's pilot, without its finished searches."""
+    if chosen := calibration.find_record(study, setup.results, setup.max_ranks):
+        return Forecast([], chosen)
+    study = calibration.with_target_steps(study, setup.results)
+    study, _ = calibration.keep_target(study, setup.results)
+    chosen, keys = (
+        calibration.read_choices(study, setup.results),
+        resolve.list_for_pilot(study),
+    )
+    pilots = calibration.prepare_runs(study, setup, chosen)
+    first, planned = pilots[0], list[Trial]()
+    if chosen is None:
+        samples = first.reference.budget.samples if resolve.BUDGET in keys else None
+        chosen = calibration.add_settings(
+            PilotRecord(None, None, samples), study, first
+        )
+        if not calibration.gives_own_rows(study, list_references(study)):
+            planned = [x for runs in pilots for x in _list_shared_runs(runs, keys)]
+            return Forecast(planned, chosen)
+        planned = _list_first_runs(first)
+        row = workload_search.guess_first_row(first)
+        chosen = structs.replace(chosen, samples=None, searches=(row,))
+    if not first.reference.measure.has_target:
+        first = first.with_target(chosen.target_loss or 0.0)
+
+    def count_runs(task: workload_rows.RateTask) -> None:
+        rates = TYPICAL_RATES if task.is_search else 1
+        planned.extend(_list_searched(task.trial, task.row, rates))
+
+    folder = setup.results / study.name
+    rows = workload_rows.derive_rows(
+        study, first, chosen.searches[0], folder, count_runs
+    )
+    return Forecast(planned, structs.replace(chosen, searches=tuple(rows)))
+
+
+def _list_first_runs(runs: PilotRuns) -> list[Trial]:
+    """Return the runs of `workload_search.search_baseline`."""
+    row, untargeted = workload_search.guess_first_row(runs), runs.with_target(None)
+    lengths = [runs.target_epochs] * TYPICAL_RATES
+    if not workload_search.find_own_rate(runs.reference):
+        coarse = workload_search.count_coarse_epochs(runs)
+        is_reused = math.isclose(coarse, runs.target_epochs)
+        lengths += [coarse] * (len(rules.COARSE_RATES) - is_reused)
+    if not runs.reference.measure.has_target:
+        lengths += [runs.budget_epochs] * workload_search.TARGET_SEEDS
+        runs = runs.with_target(0.0)
+    planned = [untargeted.build_baseline(row.accumulation, x) for x in lengths]
+    trial = runs.build_baseline(row.accumulation)
+    return planned + _list_searched(trial, row, TYPICAL_RATES)
+
+
+def _list_searched(trial: Trial, row: protocols.Search, rates: int) -> list[Trial]:
+    """Return the runs of a search, of which the first alone gets the whole budget."""
+    short = min(row.budget, HOLD_FACTOR * row.epochs)
+    first = row.budget * (durations.STOPPED_BUDGET if trial.network else 1)
+    lengths = [first] + [short] * (rates - 1)
+    return [structs.replace(trial, budget=BudgetSpec(epochs=x)) for x in lengths]
+
+
+def _list_shared_runs(runs: PilotRuns, keys: list[str]) -> list[Trial]:
+    """Return the runs of `rules.choose`."""
+    short, full = 0, rules.SEEDS
+    if resolve.TARGET in keys:
+        full += 1
+        short = 0 if runs.target_steps else full
+    if resolve.LR in keys:
+        short, full = rules.EXPECTED_SHORT_RUNS, rules.EXPECTED_FULL_RUNS
+    lengths = [rules.SHORT_FRACTION] * short + [1.0] * full
+    return [runs.build_trial(1.0, length) for length in lengths]

@@ -20,7 +20,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config.cells import formula, open_forms, searches
-from dsgd_bench.config.cells.protocols import SMALL_RATIO, Search, find_for
+from dsgd_bench.config.cells.protocols import SMALL_RATIO, Protocol, Search, find_for
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.own_batch import ACCUMULATION
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, Study, Trial
@@ -166,15 +166,12 @@ def list_tasks(
         if not searches.takes_pilot_row(trial, runs.reference.optimizer.kind):
             continue
         if searches.is_added(trial):
-            row, algorithm = _guess_added_row(trial, baselines), _without_form(trial)
+            row, algorithm = _guess_added_row(trial, baselines), without_form(trial)
         else:
             nearest = searches.find_search(trial, protocol, derived)
             if not (nearest and (checked := find_checked_row(nearest, derived))):
                 continue
-            row, facts = checked, ALGORITHMS[checked.kind]
-            settings = {key: default for key, (_, default) in facts.settings.items()}
-            settings |= protocol.settings.get(row.kind, {})
-            algorithm = AlgorithmSpec(row.kind, settings, facts.rule)
+            row, algorithm = checked, build_algorithm(checked.kind, protocol)
         if row not in tasks and row.ranks * trial.rank_batch <= runs.problem.samples:
             highest_lr = derived_rows.match_baseline(row, baselines)
             tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm), highest_lr)
@@ -240,7 +237,15 @@ def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
     )
 
 
-def _without_form(trial: Trial) -> AlgorithmSpec:
+def build_algorithm(kind: str, protocol: Protocol) -> AlgorithmSpec:
+    """Return an algorithm with the settings of its shipped searches."""
+    facts = ALGORITHMS[kind]
+    settings = {key: default for key, (_, default) in facts.settings.items()}
+    return AlgorithmSpec(kind, settings | protocol.settings.get(kind, {}), facts.rule)
+
+
+def without_form(trial: Trial) -> AlgorithmSpec:
+    """Return a trial's algorithm without its accumulation and its width."""
     settings = dict(trial.algorithm.settings)
     for key in (ACCUMULATION, communication.KEY):
         settings.pop(key, None)

@@ -138,10 +138,12 @@ def choose(
     has_target: bool,
     has_budget: bool,
     guess_loss: float = math.inf,
+    target_at: float = 0.0,
 ) -> Choice:
     """Choose the settings that a study leaves open.
 
     `guess_loss` is the loss of the best model that ignores its inputs, if known.
+    With `target_at`, the target is the loss after that fraction of the full runs.
 
     Raises
     ------
@@ -161,6 +163,11 @@ def choose(
     # With the user's own budget, the same fraction may be many steps.
     if not has_budget:
         reject_trivial(full)
+    if target_at:
+        if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
+            full.append(default)
+        warning = doubt_task(full, guess_loss)
+        return Choice(lr, _read_target(full, target_at), warning=warning)
     short_lr = given_lr or 2 * lr
     short = _train_seeds(train, short_lr, SHORT_FRACTION)
     if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
@@ -252,6 +259,15 @@ def _choose_target(short: Sequence[LossCurve], full: Sequence[LossCurve]) -> flo
     target = max(min(attainable, early), hardest, floor + MIN_FLOOR_MARGIN * fall)
     decimals = 1 - math.floor(math.log10(target - floor))
     return round(target, decimals)
+
+
+def _read_target(full: Sequence[LossCurve], progress: float) -> float:
+    """Return the worst loss at a fraction of the runs, but above their final ones."""
+    floor = max(curve.final for curve in full)
+    fall = min(curve.initial - curve.final for curve in full)
+    loss = max(float(np.interp(progress, c.progress, c.losses)) for c in full)
+    target = max(loss, floor + MIN_FLOOR_MARGIN * fall)
+    return round(target, 1 - math.floor(math.log10(target - floor)))
 
 
 def _fit_budget(train: Train, lr: float, factors: Sequence[int]) -> Choice:

@@ -1,31 +1,29 @@
-"""The pilot's runs, in which one rank takes the steps of all-reduce.
+"""The pilot's runs, whose steps of all-reduce depend only on the global batch.
 
 They depend on neither the sizes, the algorithms nor the conditions of the study.
-
-They need no GPU for ``mlp``, ``softmax``, ``logistic`` and ``quadratic``, or with
-``compute.parameters``. Other studies on GPUs launch one MPI rank per run. A command
-inside an MPI job cannot do that, and uses the CPU of rank 0.
+Those of a workload, and all runs on MPI, are `stored_runs`. The others are cheap, and
+are simulated in memory.
 """
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import Any
+from dataclasses import dataclass, field, replace
+from typing import Any, cast
 
 import numpy as np
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
-from dsgd_bench.config import networks, read_study, sweep
+from dsgd_bench.config import networks, read_study, sweep, tuned
 from dsgd_bench.config.cells import resolve
 from dsgd_bench.config.cells.protocols import SHIPPED, SMALL_RATIO, Protocol, Search
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Problem, extras_of
 from dsgd_bench.problems.datafiles.settings import is_regression
-from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -38,6 +36,7 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.study import durations, plan, search_runs, simulation
 from dsgd_bench.study.pilot import rules
 from dsgd_bench.study.pilot.rules import LossCurve
+from dsgd_bench.study.pilot.stored_runs import RunStore
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import GridResult
@@ -70,6 +69,18 @@ MAX_TORCH_BATCH, MAX_TORCH_PARAMETERS = 128, 1_000_000
 """Sizes up to which a PyTorch model is assumed to have memory for the global batch."""
 
 
+NARROW_ACCUMULATION = 8
+"""The most accumulation with which the smaller job of ``submit`` runs all-reduce."""
+
+
+def is_workload(study: Study) -> bool:
+    """Return whether a study's model is PyTorch's, or needs a GPU."""
+    return any(
+        trial.problem.kind == "torch" or search_runs.needs_gpu(trial)
+        for trial in study.trials
+    )
+
+
 def list_references(study: Study) -> list[Trial]:
     """Return all-reduce on the reference size, for each problem and optimizer."""
     filled = resolve.close(study).tables
@@ -95,18 +106,55 @@ class PilotRuns:
     ----------
     reference : Trial
         All-reduce on the reference size.
-    folder : Path
-        Holds the trace of a run on MPI until it has been read.
-    machine : Machine, optional
-        Launches an MPI rank for each run. Without it, they are simulated on the CPU.
+    store : RunStore, optional
+        Runs and keeps them. Without it, they are simulated in memory.
     protocol : Protocol
         The version whose searches give the momentum and the first guesses.
+    tables : dict
+        The study's tables.
+    largest_size : float
+        The most ranks of the trials that need settings.
+    is_narrow : bool
+        Whether all-reduce accumulates on the reference size instead of using more.
     """
 
     reference: Trial
-    folder: Path
-    machine: Machine | None = None
+    store: RunStore | None = None
     protocol: Protocol = SHIPPED
+    tables: Table = field(default_factory=dict)
+    largest_size: float = math.inf
+    is_narrow: bool = False
+
+    @property
+    def is_on_mpi(self) -> bool:
+        """Whether the runs use MPI ranks, and not the simulator."""
+        return bool(self.store and self.store.ranks)
+
+    @property
+    def target_steps(self) -> int:
+        """The value of ``tune.target_steps``."""
+        return tuned.tune_options(self.tables).target_steps
+
+    @property
+    def budget_steps(self) -> float:
+        """The reference's budget."""
+        return plan.estimate_cost(self.reference).max_steps or resolve.BUDGET_STEPS
+
+    @property
+    def planned_steps(self) -> float:
+        """The steps after which the target is taken."""
+        share = resolve.TARGET_STEPS / resolve.BUDGET_STEPS
+        return self.target_steps or share * self.budget_steps
+
+    @property
+    def target_epochs(self) -> float:
+        """The epochs of `planned_steps`."""
+        return self.budget_epochs * self.planned_steps / self.budget_steps
+
+    @property
+    def most_narrow_batches(self) -> int:
+        """The largest global batch to which `is_narrow` applies."""
+        return NARROW_ACCUMULATION * self.reference.ranks
 
     @property
     def problem(self) -> Problem:
@@ -116,14 +164,13 @@ class PilotRuns:
     @property
     def is_stacked(self) -> bool:
         """Whether further seeds are cheap."""
-        is_batched = self.machine is None and _takes_global_batch(self.reference)
+        is_batched = self.store is None and _takes_global_batch(self.reference)
         return is_batched and stacked_runs.can_stack(self.reference, self.problem)
 
     @property
     def budget_epochs(self) -> float:
         """The reference's budget."""
-        reference = self.reference
-        steps = plan.estimate_cost(reference).max_steps or resolve.BUDGET_STEPS
+        reference, steps = self.reference, self.budget_steps
         return steps * reference.ranks * reference.step_batch / self.problem.samples
 
     def list_seeds(self, stacked: int, unstacked: int) -> list[int]:
@@ -139,25 +186,61 @@ class PilotRuns:
         )
         return replace(self, reference=structs.replace(self.reference, measure=measure))
 
+    def with_sample(self, sample: int) -> "PilotRuns":
+        """Return the runs with another ``measure.sample``."""
+        measure = structs.replace(self.reference.measure, sample=sample)
+        return replace(self, reference=structs.replace(self.reference, measure=measure))
+
     def train_baseline(
         self, batches: int, epochs: float, runs: Sequence[RunSettings], **options: Any
     ) -> list[Curve]:
         """Train with `batches` of a worker in each step; see `stacked.runs.train`."""
-        trial = self._build_search_trial(1, batches, epochs)
-        if self.machine is None:
+        trial = self.build_baseline(batches, epochs)
+        if self.store is None:
             return stacked_runs.train(trial, runs, **options)
-        return [self._launch(trial, run, self.machine) for run in runs]
+        return self.train_stored(trial, runs)
 
-    def build_row(self, row: Search, algorithm: AlgorithmSpec) -> Trial:
-        """Return the simulated trial of a row, on links with its transfer ratio."""
+    def train_stored(self, trial: Trial, runs: Sequence[RunSettings]) -> list[Curve]:
+        """Train with the settings of each run; see `RunStore.train` for errors."""
+        trials = []
+        for lr, momentum, seed in runs:
+            optimizer = structs.replace(
+                trial.optimizer, lr=lr, momentum=momentum, nesterov=momentum > 0
+            )
+            trials.append(structs.replace(trial, seed=seed, optimizer=optimizer))
+        return cast(RunStore, self.store).train(trials, self.problem.samples)
+
+    def build_baseline(self, batches: int, epochs: float = 1.0) -> Trial:
+        """Return all-reduce with `batches` of a worker in each step."""
+        ranks = self._count_ranks(batches)
+        return self._build_search_trial(ranks, batches // ranks, epochs)
+
+    def build_row(
+        self, row: Search, algorithm: AlgorithmSpec, cell: Trial | None = None
+    ) -> Trial:
+        """Return the trial of a row; a simulation has links with its transfer ratio.
+
+        On MPI, it has the emulated gradient time of the study's trial `cell`, if any.
+        """
         trial = self._build_search_trial(row.ranks, row.accumulation, row.budget)
+        trial = structs.replace(trial, algorithm=algorithm)
+        if self.store:
+            sources = loader.sources_used_by(trial.flat().values())
+            facts = evaluate_plugin_facts(trial)
+            trial = structs.replace(trial, sources=sources, plugin_facts=facts)
+        merged = row.accumulation / trial.compute.accumulation
+        if self.is_on_mpi and cell and cell.compute.mode == "emulated":
+            seconds = merged * cell.compute.seconds
+            compute = structs.replace(trial.compute, mode="emulated", seconds=seconds)
+            return structs.replace(trial, compute=compute)
+        if self.is_on_mpi:
+            return trial
         seconds = ROW_SECONDS * row.accumulation / trial.compute.accumulation
         network = networks.resolve_network("ethernet-10", row.ranks)
         transfer_seconds = (row.transfer_ratio or SMALL_RATIO) * ROW_SECONDS
         nbytes = round(transfer_seconds * network.inter_node.bandwidth / 8)
         return structs.replace(
             trial,
-            algorithm=algorithm,
             compute=structs.replace(trial.compute, seconds=seconds),
             network=structs.replace(network, wire_bytes=nbytes),
         )
@@ -197,7 +280,7 @@ class PilotRuns:
         self, trial: Trial | None, simulations: int, runs: int
     ) -> float | None:
         """Return the CPU time of some runs of a trial, by default of the reference."""
-        trial = trial or self._build_trial(1.0, 1)
+        trial = trial or self.build_trial(1.0, 1)
         measure = structs.replace(trial.measure, snapshots=CURVE_INTERVALS)
         trial = structs.replace(trial, measure=measure)
         seconds = durations.estimate_trial(trial, is_search=True)
@@ -212,15 +295,17 @@ class PilotRuns:
         self, lr: float, length: float, seed_index: int, *, is_alone: bool = False
     ) -> LossCurve:
         """Train for a multiple of the budget; see `rules.Train`."""
-        trial = self._build_trial(lr, length, is_alone=is_alone)
+        trial = self.build_trial(lr, length, is_alone=is_alone)
         if seed_index != rules.DEFAULT_SEED:
             seed = search_runs.FIRST_SEARCH_SEED + seed_index
             trial = structs.replace(trial, seed=seed)
-        if self.machine is None:
+        if self.store is None:
             shards = simulation.simulate_curve(trial)
             return _read_curve(trial, merging.assemble(shards))
-        with search_runs.launch(trial, self.machine, self.folder) as trace:
-            return _read_curve(trial, trace)
+        (curve,) = self.store.train([trial], self.problem.samples)
+        progress = np.divide(curve.epochs, curve.epochs[-1] or 1)
+        reached_at = curve.crossing / (curve.epochs[-1] or 1)
+        return LossCurve(progress, np.array(curve.losses), reached_at)
 
     def compute_guess_loss(self) -> float:
         """Return the loss of predicting a data file's label without any input."""
@@ -237,28 +322,27 @@ class PilotRuns:
 
     def estimate_seconds(self) -> float | None:
         """Return the duration of a typical pilot; None if it cannot be timed here."""
-        short = durations.estimate_trial(self._build_trial(1.0, rules.SHORT_FRACTION))
-        full = durations.estimate_trial(self._build_trial(1.0, 1))
+        short = durations.estimate_trial(self.build_trial(1.0, rules.SHORT_FRACTION))
+        full = durations.estimate_trial(self.build_trial(1.0, 1))
         if short is None or full is None:
             return None
         return rules.EXPECTED_SHORT_RUNS * short + rules.EXPECTED_FULL_RUNS * full
 
-    def _build_trial(
-        self, lr: float, length: float, *, is_alone: bool = False
-    ) -> Trial:
+    def build_trial(self, lr: float, length: float, *, is_alone: bool = False) -> Trial:
+        """Return the trial of `train`."""
         reference = self.reference
         workers = 1 if is_alone else reference.ranks
         given = structs.replace(reference.optimizer, lr=lr)
         optimizer = scale_optimizer(
             structs.replace(reference, optimizer=given), reference.ranks
         )
-        steps = plan.estimate_cost(reference).max_steps or resolve.BUDGET_STEPS
         intervals = SHORT_INTERVALS if is_alone or length < 1 else FULL_INTERVALS
         batches = workers * reference.compute.accumulation
+        ranks = self._count_ranks(workers)
         return structs.replace(
-            self._resize(1, batches, workers),
+            self._resize(ranks, batches // ranks, workers // ranks),
             optimizer=optimizer,
-            budget=BudgetSpec(steps=math.ceil(steps * length)),
+            budget=BudgetSpec(steps=math.ceil(self.budget_steps * length)),
             measure=structs.replace(reference.measure, snapshots=intervals),
         )
 
@@ -273,29 +357,20 @@ class PilotRuns:
             most_samples = min(most_samples, MAX_TORCH_BATCH)
         fits = batches * reference.problem.batch <= most_samples
         trial = self._resize(ranks, batches, batches if fits else 1)
+        if self.store:
+            measure = structs.replace(trial.measure, snapshots=FULL_INTERVALS)
+            trial = structs.replace(trial, measure=measure)
         return structs.replace(
             trial, optimizer=optimizer, budget=BudgetSpec(epochs=epochs)
         )
 
-    def _launch(self, trial: Trial, run: RunSettings, machine: Machine) -> Curve:
-        trial = structs.replace(
-            trial,
-            seed=run.seed,
-            optimizer=structs.replace(
-                trial.optimizer, lr=run.lr, momentum=run.momentum
-            ),
-            measure=structs.replace(trial.measure, snapshots=FULL_INTERVALS),
-        )
-        with search_runs.launch(trial, machine, self.folder) as trace:
-            epochs = trace["copy_steps"][0] * trial.step_batch / self.problem.samples
-            losses, margins = (
-                trace["loss_of_mean"],
-                average_margins(trial.measure, trace),
-            )
-            curve = Curve(error=float(trace["loss_error"][-1]))
-        for point in zip(epochs, losses, margins, strict=True):
-            curve.add(*map(float, point))
-        return curve
+    def _count_ranks(self, batches: int) -> int:
+        """Return the most ranks that share the batches of a step equally."""
+        most = self.store.ranks if self.store else 0
+        if self.is_narrow and batches <= self.most_narrow_batches:
+            most = min(most, self.reference.ranks)
+        most = min(most, self.problem.samples // self.reference.problem.batch)
+        return max(n for n in range(1, max(1, most) + 1) if batches % n == 0)
 
     def _resize(self, ranks: int, batches: int, merged: int) -> Trial:
         """Return a trial with `batches` per rank, of which a pass may take `merged`."""
@@ -311,8 +386,11 @@ class PilotRuns:
             ),
             compute=structs.replace(reference.compute, accumulation=batches // merged),
         )
-        if self.machine is not None:
-            return trial
+        if self.is_on_mpi:
+            table, *_ = sweep.alternatives(self.tables.get("compute", {}))
+            loaders = int(np.max(table.get("loaders", 0)))
+            compute = structs.replace(trial.compute, loaders=loaders)
+            return structs.replace(trial, compute=compute)
         compute = search_runs.move_to_cpu(trial).compute
         compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
         network = networks.network_for(trial, None, 1)
@@ -327,7 +405,8 @@ def _takes_global_batch(trial: Trial) -> bool:
     if trial.compute.device != "cpu" or spec.batch * trial.ranks > MAX_TORCH_BATCH:
         return False
     problem: Any = plan.build_problem(trial)
-    return problem.dimension <= MAX_TORCH_PARAMETERS and not problem.updates_buffers
+    is_mean = not (problem.updates_buffers or problem.sums_loss)
+    return problem.dimension <= MAX_TORCH_PARAMETERS and is_mean
 
 
 @np.errstate(all="ignore")  # divergence is a valid result

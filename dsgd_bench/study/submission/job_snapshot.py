@@ -80,14 +80,7 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     path = job_folder / SNAPSHOT_FILE
     if not path.is_file() or job_folder not in study_file.absolute().parents:
         return None
-    try:
-        if (marker := job_folder / FORMAT_FILE).exists():
-            formats.JOB_SNAPSHOT.check(int(files.read_text(marker)), marker)
-        trials = msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
-    except (OSError, ValueError, RecursionError) as error:
-        raise ConfigError(
-            f"{path} cannot be read ({error}): submit the study again"
-        ) from None
+    trials = read_trials(job_folder)
     copies: dict[str, str] = {}
     for trial in trials:
         loader.trust(trial.sources)
@@ -108,6 +101,19 @@ def read(study_file: Path, trial_list: Path | None) -> Study | None:
     input_files.redirect(copies)
     former_names = (job_folder / FORMER_NAMES).exists()
     return Study(study_file.stem, study_file, tuple(trials), former_names=former_names)
+
+
+def read_trials(job_folder: Path) -> list[Trial]:
+    """Return the trials of a job, or raise a `ConfigError` if they are damaged."""
+    path = job_folder / SNAPSHOT_FILE
+    try:
+        if (marker := job_folder / FORMAT_FILE).exists():
+            formats.JOB_SNAPSHOT.check(int(files.read_text(marker)), marker)
+        return msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
+    except (OSError, ValueError, RecursionError) as error:
+        raise ConfigError(
+            f"{path} cannot be read ({error}): submit the study again"
+        ) from None
 
 
 def list_submitted(study_folder: Path) -> list[Trial]:

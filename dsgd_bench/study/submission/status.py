@@ -26,6 +26,7 @@ from dsgd_bench.io.trial_folder import (
 )
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock
+from dsgd_bench.study.pilot.stored_runs import count_finished
 from dsgd_bench.study.reuse import adoption
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.submission import submit
@@ -181,7 +182,7 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         if study is not None
         else _index_stored_trials(folder, job_records)
     )
-    if not index:
+    if not (index or job_records):
         below = trials.find(folder)
         example = below[0].path.parent if below else "results/smoke"
         fault = "is above the studies" if below else "contains no trials and no jobs"
@@ -201,6 +202,12 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         _leave_out_withdrawn(status)
     elif "missing" in status.counts:
         _mention_other_trials(status, index, _index_stored_trials(folder, job_records))
+    if job_records and not list(job_records.values())[-1].trials:
+        runs = pluralize(count_finished(folder), "run")
+        status.notes += (
+            f"the last job is the pilot's, which has finished {runs}, and submits the "
+            "trials at its end; if that job has ended, read its log and submit again",
+        )
     status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):

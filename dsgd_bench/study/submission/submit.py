@@ -39,7 +39,7 @@ from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
-from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot
+from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot, pilot_job
 from dsgd_bench.study.submission.confirming_jobs import add_confirmation
 from dsgd_bench.study.submission.replaced_jobs import describe_replaced_jobs
 from dsgd_bench.trace import trials
@@ -426,7 +426,8 @@ def submit_groups(
             re.match(r"([0-9]{1,9})-", path.name, re.ASCII) for path in jobs.iterdir()
         )
         number = max((int(match[1]) for match in matches if match), default=0) + 1
-        folder = jobs / f"{number:04}-{group.ranks}-ranks"
+        purpose = "-pilot" if group.piloted else ""
+        folder = jobs / f"{number:04}-{group.ranks}-ranks{purpose}"
         record = _build_record(submission, group, system.cluster)
         response = _submit_group(submission, group, folder, record)
         if not response.job:
@@ -453,7 +454,11 @@ def _submit_group(
     """Submit a job; if it is rejected, try again without the added memory request."""
     system = registry.SYSTEMS[submission.batch.system]
     text = system.render(submission, group, folder)
-    _create_job_folder(folder, submission, group, text, record)
+    own_text = text
+    if group.piloted:
+        words = [*group.command, f"{pilot_job.OPTION}={folder}"]
+        own_text = script.replace_command(text, words)
+    _create_job_folder(folder, submission, group, own_text, record)
     response = _submit_job(system, folder, record)
     plain = replace(group, may_add_memory=False)
     if response.rejected and system.render(submission, plain, folder) != text:
@@ -490,7 +495,7 @@ def _build_record(
         jobs=group.jobs,
         time=group.batch.time,
         restarts=group.batch.restarts,
-        trials=tuple(trial_id(trial) for trial in group.trials),
+        trials=() if group.piloted else tuple(map(trial_id, group.trials)),
         name=script.unique_name(submission, group),
         cluster=cluster,
         system=group.batch.system,
@@ -518,8 +523,9 @@ def _create_job_folder(
         folder.mkdir(parents=True)
         created = True
         _write_job_files(folder, submission, group, text)
+        former_names = submission.study.former_names
         job_snapshot.write(
-            folder, group.trials, former_names=submission.study.former_names
+            folder, group.piloted or group.trials, former_names=former_names
         )
         record.write(folder)
     except ConfigError:
@@ -561,9 +567,8 @@ def _write_job_files(
                 destination.parent.mkdir(parents=True, exist_ok=True)
                 files.write_text(destination, code)
 
-    lines = (
-        f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in group.trials
-    )
+    listed = () if group.piloted else group.trials
+    lines = (f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in listed)
     files.write_text(folder / script.TRIALS_FILE, "".join(lines))
     files.write_text(folder / script.SCRIPT_FILE, text)
     (folder / script.SCRIPT_FILE).chmod(0o755)

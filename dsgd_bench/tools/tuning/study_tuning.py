@@ -24,7 +24,8 @@ from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
 from dsgd_bench.study import plan, process_pool, search_runs
-from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+from dsgd_bench.study.pilot.calibration import calibrate
+from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.tuning import backends, search_plan, study_file
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend

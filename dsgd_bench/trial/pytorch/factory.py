@@ -16,17 +16,22 @@ import torch
 from torch.optim import Optimizer, lr_scheduler
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.config.rate_scaling import DECAY_FACTOR
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.pytorch.memory import as_tensor
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
+from dsgd_bench.spec.tuning import Family
 
 Parameters = dict[str, torch.nn.Parameter]
 
 MUON_DEFAULTS = {"adjust_lr_fn": "match_rms_adamw"}
 """Scales Muon's update like AdamW's, so that one learning rate suits both."""
+
+ADAM_CLASSES = ("Adam", "AdamW", "Adamax", "NAdam", "RAdam")
+"""The classes of ``torch.optim`` that, with their subclasses, are Adam's family."""
 
 
 def named_parameters(problem: Problem, x: Array) -> Parameters:
@@ -62,7 +67,9 @@ def build_optimizers(
         If the class or function does not exist, rejects its options, or fails.
     """
     build = _find(spec.kind, torch.optim, Optimizer, "optimizer")
-    options = _checked_options(build, spec.options, "optimizer") | {"lr": spec.lr}
+    options = dict(spec.options)
+    decay_factor = options.pop(DECAY_FACTOR, 1)
+    options = _checked_options(build, options, "optimizer") | {"lr": spec.lr}
     built: Any
     takes_names = not inspect.isclass(build)
     with user_errors("optimizer", spec.kind):
@@ -85,7 +92,29 @@ def build_optimizers(
                 f"optimizer.kind {spec.kind} puts parameter {name} in {count} "
                 "optimizers: put every parameter in exactly one"
             )
+    for optimizer in optimizers if decay_factor != 1 else ():
+        for group in optimizer.param_groups:
+            if _decouples_decay(optimizer, group):
+                group["weight_decay"] *= decay_factor
     return optimizers
+
+
+def find_family(spec: OptimizerSpec, problem: Problem) -> Family:
+    """Return `OptimizerSpec.family`, or raise as `build_optimizers` does."""
+    parameters = named_parameters(problem, problem.initial())
+    optimizers = build_optimizers(spec, problem, parameters)
+    classes = tuple(getattr(torch.optim, name) for name in ADAM_CLASSES)
+    if not all(isinstance(optimizer, classes) for optimizer in optimizers):
+        return ""
+    for optimizer in optimizers:
+        if any(_decouples_decay(optimizer, x) for x in optimizer.param_groups):
+            return "adamw"
+    return "adam"
+
+
+def _decouples_decay(optimizer: Optimizer, group: Mapping[str, Any]) -> bool:
+    is_adamw = isinstance(optimizer, torch.optim.AdamW)
+    return is_adamw or bool(group.get("decoupled_weight_decay"))
 
 
 def _muon_with_adamw(

@@ -105,6 +105,7 @@ OTHER_FORMATS = {
     "record of a pilot": {
         1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json"),
         2: ("pilot-2", "results/study/pilot/d2f2e6218b0b6108.json"),
+        3: ("pilot-3", "results/study/pilot/d2f2e6218b0b6108.json"),
     },
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")

@@ -80,7 +80,7 @@ class Slurm:
     folder: Path
 
     def __call__(
-        self, *arguments: object, **extra: str
+        self, *arguments: object, seconds: float = COMMAND_SECONDS, **extra: str
     ) -> subprocess.CompletedProcess[str]:
         """Run a command on the login node without checking its exit status."""
         return subprocess.run(
@@ -90,7 +90,7 @@ class Slurm:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=COMMAND_SECONDS,
+            timeout=seconds,
             check=False,
         )
 

@@ -41,8 +41,6 @@ MEASURED = "--set=compute.mode=measured", "--set=compute.seconds=0"
     ("options", "message", "nodes"),
     [
         ([PILOT], "the pilot would take about", 1),
-        ([PILOT, MPI], "the pilot", 1),
-        ([PILOT, MPI, "--tune"], "the pilot", 3),
         (["--tune"], "searching in the simulator", 1),
         (["--tune", MPI], "searching on MPI", 3),
         (["--tune", *MEASURED], "the study needs a GPU", 3),

@@ -151,7 +151,7 @@ def test_all_reduce_accumulates_where_the_backward_pass_cannot_hide_its_messages
 def test_added_algorithm_is_searched_on_its_own_size():
     study = read('benchmark.add=["dpsgd"]', "study.ranks=128", "slowdown.kind=none")
     assert resolve.needs_pilot(study)
-    pilot = runs.PilotRuns(runs.list_references(study)[0], study.path.parent)
+    pilot = runs.PilotRuns(runs.list_references(study)[0])
     (task,) = other_rows.list_tasks(study, pilot, [])
     assert (task.row.kind, task.trial.ranks) == ("dpsgd", 128)
     assert task.trial.problem.settings["critical_batch"] == 25_600

@@ -16,8 +16,10 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ComputeSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.study.pilot import rules
-from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
+from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.pilot.stored_runs import RunStore
 from dsgd_bench.trace import merging
 from tests.support.studies.tuning_studies import ids
 
@@ -168,7 +170,7 @@ def test_large_messages_are_never_smaller_than_the_model(width, sizes):
 
 def test_one_rank_takes_the_steps_of_all_reduce():
     (trial,) = list_references(read_study("mine.toml", ["study.budget.steps=8"]))
-    curve = PilotRuns(trial, Path()).train(trial.optimizer.lr, 1, rules.DEFAULT_SEED)
+    curve = PilotRuns(trial).train(trial.optimizer.lr, 1, rules.DEFAULT_SEED)
     network, compute = networks.network_for(trial, None, 1), ComputeSpec("emulated", 1)
     trial = structs.replace(trial, network=network, compute=compute)
     losses = merging.assemble(simulation.simulate_curve(trial))["loss_of_mean"]
@@ -180,8 +182,8 @@ def test_one_rank_takes_the_steps_of_all_reduce():
 def test_a_run_on_mpi_equals_the_simulated_one():
     (trial,) = list_references(read_study("mine.toml"))
     measured, simulated = (
-        PilotRuns(trial, Path("runs"), machine).train(0.05, rules.SHORT_FRACTION, 0)
-        for machine in (Machine(), None)
+        PilotRuns(trial, store).train(0.05, rules.SHORT_FRACTION, 0)
+        for store in (RunStore(Path("runs"), 3, Machine(), 3, print), None)
     )
     assert measured.initial == pytest.approx(simulated.initial, rel=1e-5)
     assert measured.final == pytest.approx(simulated.final, rel=1e-5)
@@ -233,3 +235,32 @@ def test_the_progress_names_a_diverged_trial(capsys):
     changes = "study.budget.steps=30", "optimizer.lr=1e6", "measure.target.loss=0.1"
     main(["simulate", "mine.toml", "-j1", *(f"--set={each}" for each in changes)])
     assert capsys.readouterr().err.count("repeat 0: diverged") == 2
+
+
+def test_the_first_pilots_steps_hold_until_others_are_given(pilots):
+    def read(*changes):
+        trial = calibrated(*changes).trials[0]
+        return trial.measure.target_loss, trial.budget.samples
+
+    batch = 4 * 2
+    assert read("tune.target_steps=500") == read() == (0, 1200 * batch)
+    assert read("tune.target_steps=160") == (1, 384 * batch)
+    assert read() == (0, 1200 * batch)
+    assert len(pilots) == 2
+
+
+def test_a_target_after_more_steps_is_lower_within_a_written_budget():
+    changes = "optimizer.lr=0.02", "study.budget.steps=60"
+    early, late = (
+        calibrated(*changes, f"tune.target_steps={steps}").trials[0]
+        for steps in (10, 40)
+    )
+    assert late.measure.target_loss < early.measure.target_loss
+    assert late.budget == early.budget
+    with pytest.raises(ConfigError, match=r"is not within study\.budget"):
+        calibrated(*changes, "tune.target_steps=60")
+
+
+def test_target_steps_without_a_pilot_are_refused():
+    with pytest.raises(ConfigError, match="--target-steps"):
+        read_study("sweep", ["tune.target_steps=500"])

@@ -15,8 +15,10 @@ from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.pilot import baseline, derived_rows, duration, other_rows, rules
-from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate, find_record
+from dsgd_bench.study.pilot.calibration import calibrate, find_record
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.pilot.stored_runs import RunStore
 from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.problem import RunSettings
@@ -359,10 +361,8 @@ def test_a_search_that_missed_is_no_tuning(searched_losses):
 def test_a_search_run_on_mpi_equals_the_simulated_one():
     (trial,) = list_references(read_study("sweep"))
     (measured,), (simulated,) = (
-        PilotRuns(trial, Path("runs"), machine).train_baseline(
-            8, 2.5, [RunSettings(0.1, 0.9, 1)]
-        )
-        for machine in (Machine(), None)
+        PilotRuns(trial, store).train_baseline(8, 2.5, [RunSettings(0.1, 0.9, 1)])
+        for store in (RunStore(Path("runs"), 1, Machine(), 1, print), None)
     )
     assert measured.losses[-1] == pytest.approx(simulated.losses[-1], rel=1e-3)
     assert measured.crossing == pytest.approx(simulated.crossing, rel=0.03)
@@ -379,6 +379,6 @@ def test_the_estimate_counts_a_search_only_for_an_added_algorithm(
 
     monkeypatch.setattr(other_rows.RowTask, "estimate_seconds", record)
     study = read_study("sweep", [OWN, *SMALL, f"algorithm.kind=adpsgd,{added}"])
-    duration.estimate_seconds(study, None)
+    duration.estimate_seconds(study, PilotSetup(Path("results")))
     assert {task.row.kind for task in tasks} == {"adpsgd", added}
     assert [task.row.kind for task in tasks if task.is_search] == searched

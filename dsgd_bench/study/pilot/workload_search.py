@@ -1,0 +1,216 @@
+"""The searches of a workload's pilot, whose runs are too expensive for a grid.
+
+Every search tries three rates on one seed, and goes on while the best is at an edge.
+A run ends once it can no longer beat the best one.
+"""
+
+import inspect
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import BASELINE
+from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells.protocols import Search
+from dsgd_bench.plugins import loader
+from dsgd_bench.spec.trial import BudgetSpec, Trial
+from dsgd_bench.study.pilot import baseline, derived_rows, rules
+from dsgd_bench.study.pilot.runs import PilotRuns
+from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
+from dsgd_bench.study.stacked.curves import Curve
+from dsgd_bench.study.stacked.grid_search import HOLD_FACTOR, GridResult, Outcome
+from dsgd_bench.study.stacked.problem import RunSettings
+
+RATE_RATIO, MAX_MOVES = 1.7, 6
+"""The ratio of neighboring rates, and the most rates beyond the first three."""
+
+TIE = 0.03
+"""A lower rate that needs only this much more is chosen, because it is safer."""
+
+TARGET_SEEDS, HALVINGS = 4, 3
+
+
+def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline | None:
+    """Choose the target, and search all-reduce on the reference size.
+
+    The result and the errors are those of `baseline.search_baseline`.
+    """
+    reference, budget = runs.reference, runs.budget_epochs
+    batches = reference.ranks * reference.compute.accumulation
+    momentum = derived_rows.find_momentum(batches, reference.optimizer, runs.protocol)
+    lr = _minimize_loss(runs, batches, momentum)
+    target, warning = None, ""
+    if not reference.measure.has_target:
+        for _ in range(rules.MAX_MOVES):
+            settings = [RunSettings(lr, momentum, seed) for seed in list_seeds(runs)]
+            curves = runs.train_baseline(batches, budget, settings)
+            full = baseline.to_loss_curves(curves, budget)
+            if all(curve.has_fallen for curve in full):
+                break
+            lr /= 2
+        else:
+            return None
+        if not has_budget:
+            rules.reject_trivial(full)
+        interval = runs.target_epochs / baseline.MEDIAN_INTERVALS
+        target = baseline.choose_target(curves, interval)
+        warning = rules.doubt_task(full, runs.compute_guess_loss())
+        runs = runs.with_target(target)
+    start = structs.replace(guess_first_row(runs), lr=lr)
+    first = search_row(runs, start, runs.build_baseline(batches), grows=not has_budget)
+    if not first.has_reached_target:
+        return None
+    return baseline.Baseline(target, [first], warning)
+
+
+def guess_first_row(runs: PilotRuns) -> Search:
+    """Return all-reduce's row on the reference size, before its search."""
+    batches = runs.reference.ranks * runs.reference.compute.accumulation
+    optimizer = runs.reference.optimizer
+    return structs.replace(
+        derived_rows.find_shipped_baseline(batches, runs.protocol),
+        ranks=1,
+        accumulation=batches,
+        momentum=derived_rows.find_momentum(batches, optimizer, runs.protocol),
+        budget=runs.budget_epochs,
+        epochs=runs.target_epochs,
+        protocol="",
+    )
+
+
+def list_seeds(runs: PilotRuns) -> list[int]:
+    """Return the seeds of the runs that give the target, but no rate.
+
+    A seed that the workload receives may determine its data, and their lowest loss.
+    """
+    seeds = runs.list_seeds(TARGET_SEEDS, TARGET_SEEDS)
+    if "seed" in _read_parameters(runs.reference.problem.settings.get("workload")):
+        seeds[-1] = runs.reference.seed
+    return seeds
+
+
+def find_own_rate(trial: Trial) -> float | None:
+    """Return the default of ``lr`` in the user's optimizer function or class."""
+    parameter = _read_parameters(trial.optimizer.kind).get("lr")
+    default = parameter.default if parameter else None
+    return default if isinstance(default, float) and 0 < default < math.inf else None
+
+
+def _read_parameters(name: str | None) -> dict[str, inspect.Parameter]:
+    if not (name and loader.is_pinned(name)):
+        return {}
+    return dict(inspect.signature(loader.load(name)).parameters)
+
+
+def count_coarse_epochs(runs: PilotRuns) -> float:
+    """Return the length of the runs that find the rate's order of magnitude."""
+    return runs.target_epochs * min(1, resolve.TARGET_STEPS / runs.planned_steps)
+
+
+def _minimize_loss(runs: PilotRuns, batches: int, momentum: float) -> float:
+    """Return the rate with the lowest loss after the steps to the target."""
+    runs = runs.with_target(None)
+
+    def list_losses(epochs: float, rates: list[float]) -> list[float]:
+        settings = [RunSettings(lr, momentum, FIRST_SEARCH_SEED) for lr in rates]
+        return [c.losses[-1] for c in runs.train_baseline(batches, epochs, settings)]
+
+    def find_best(exact: Sequence[float]) -> float:
+        rates = [float(f"{lr:.3g}") for lr in exact]  # as in `climb`, which reuses runs
+        losses = list_losses(count_coarse_epochs(runs), rates)
+        return rates[losses.index(min(losses))]
+
+    start = find_own_rate(runs.reference) or find_best(rules.COARSE_RATES)
+    if math.isclose(start, rules.COARSE_RATES[0], rel_tol=0.01):
+        start = find_best([*rules.LOW_RATES, start])
+    losses = climb(lambda lr: list_losses(runs.target_epochs, [lr])[0], start)
+    return min(sorted(losses), key=losses.__getitem__)
+
+
+def climb(score: Callable[[float], float], start: float) -> dict[float, float]:
+    """Score rates around `start` until the lowest score is not at an edge."""
+    scores: dict[int, float] = {}
+
+    def find_rate(power: int) -> float:
+        return float(f"{start * RATE_RATIO**power:.3g}")
+
+    best = 0
+    for _ in range(1 + MAX_MOVES):
+        for power in best, best - 1, best + 1:
+            if power not in scores:
+                scores[power] = score(find_rate(power))
+        best = min(sorted(scores), key=scores.__getitem__)
+    return {find_rate(power): value for power, value in scores.items()}
+
+
+def search_row(runs: PilotRuns, row: Search, trial: Trial, *, grows: bool) -> Search:
+    """Return a row with its best rate; if it `grows`, a miss doubles the budget."""
+    outcomes: dict[float, Outcome] = {}
+
+    def score(budget: float, lr: float) -> float:
+        best = min((outcome.median for outcome in outcomes.values()), default=math.inf)
+        curve = _train(runs, trial, row, lr, budget, HOLD_FACTOR * best)
+        outcomes[lr] = Outcome(lr, row.momentum, [curve])
+        return outcomes[lr].score
+
+    lr = row.lr
+    for factor in rules.BUDGET_FACTORS if grows else [1]:
+        outcomes.clear()
+        scores = climb(partial(score, factor * row.budget), lr)
+        lr = min(x for x in scores if scores[x] <= min(scores.values()) + TIE)
+        if outcomes[lr].median < math.inf:
+            break
+    return _summarize(
+        runs, row, outcomes[lr], [*outcomes.values()], factor * row.budget
+    )
+
+
+def check_row(runs: PilotRuns, row: Search, trial: Trial) -> Search:
+    """Return a row whose rate is halved until its run does not fail."""
+    outcomes = []
+    for count in range(1 + HALVINGS):
+        lr = float(f"{row.lr / 2**count:.3g}")
+        curve = _train(runs, trial, row, lr, row.budget, math.inf)
+        outcomes.append(Outcome(lr, row.momentum, [curve]))
+        is_worse = count and outcomes[-1].score > outcomes[-2].score
+        if curve.crossing < math.inf or is_worse:
+            break
+    best = min(reversed(outcomes), key=lambda outcome: outcome.score)
+    return _summarize(runs, row, best, outcomes, row.budget)
+
+
+def _train(
+    runs: PilotRuns, trial: Trial, row: Search, lr: float, budget: float, limit: float
+) -> Curve:
+    """Train with the schedule for `budget` epochs, but for at most `limit`."""
+    schedule = trial.optimizer.schedule
+    step = trial.ranks * trial.step_batch / runs.problem.samples
+    if limit + 2 * step < budget and not schedule.uses_torch:
+        if schedule.needs_budget:
+            schedule = structs.replace(schedule, length=budget)
+        budget = float(f"{limit + 2 * step:.3g}")
+    trial = structs.replace(
+        trial,
+        budget=BudgetSpec(epochs=budget),
+        optimizer=structs.replace(trial.optimizer, schedule=schedule),
+        measure=structs.replace(trial.measure, stop_at_target=bool(trial.network)),
+    )
+    settings = RunSettings(lr, row.momentum, FIRST_SEARCH_SEED)
+    return runs.train_stored(trial, [settings])[0]
+
+
+def _summarize(
+    runs: PilotRuns, row: Search, best: Outcome, tried: list[Outcome], budget: float
+) -> Search:
+    """Return the row of a search; that of a rival's miss gets twice the budget."""
+    if best.median < math.inf:
+        budget = max(budget, best.budget)
+    elif row.kind != BASELINE:
+        budget *= 2
+    result = GridResult(best, tried, at_edge=False)
+    found = runs.summarize(row.kind, row.ranks, row.accumulation, result, budget)
+    return structs.replace(
+        found, transfer_ratio=row.transfer_ratio, protocol=row.protocol
+    )

@@ -1,0 +1,74 @@
+"""The searches of a workload's pilot, and the rows that follow from them."""
+
+import math
+from pathlib import Path
+
+import pytest
+from msgspec import structs
+
+from dsgd_bench.config import read_study
+from dsgd_bench.study.pilot import record, workload_rows, workload_search
+from dsgd_bench.study.pilot.calibration import apply_record
+from dsgd_bench.study.pilot.record import PilotRecord
+from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+
+STUDY = "problem.hidden=[4]", "optimizer.kind=adamw", "slowdown.kind=none"
+
+
+@pytest.fixture
+def pilot(tmp_path):
+    """Return a pilot whose searches quarter a rival's rate, and its list of tasks."""
+    tasks = []
+
+    def settle(task):
+        tasks.append((task.row.kind, task.row.ranks * task.row.accumulation))
+        is_rival = task.is_search and task.row.kind != "allreduce"
+        row = structs.replace(task.row, lr=task.row.lr / (4 if is_rival else 1))
+        stored = record.read(task.path)
+        rows = (*(stored.searches if stored else ()), row)
+        task.path.parent.mkdir(exist_ok=True)
+        record.write(task.path, PilotRecord(None, None, None, searches=rows))
+        return row
+
+    def find_rates(ranks, kind="sgp"):
+        changes = f"study.ranks={ranks}", f"algorithm.kind={kind}"
+        study = read_study("sweep", [*STUDY, *changes])
+        runs = PilotRuns(list_references(study)[0], tables=study.tables)
+        first = structs.replace(workload_search.guess_first_row(runs), lr=0.01)
+        rows = workload_rows.derive_rows(study, runs, first, Path(tmp_path), settle)
+        study = apply_record(study, PilotRecord(0.5, 0.1, 100, searches=tuple(rows)))
+        return {trial.ranks: trial.optimizer.lr for trial in study.trials}
+
+    return find_rates, tasks
+
+
+def test_the_largest_size_is_searched_and_those_between_are_derived(pilot):
+    find_rates, tasks = pilot
+    assert find_rates("8,16,32") == {8: 0.01, 16: 0.005, 32: 0.0025}
+    assert tasks == [("allreduce", 16), ("allreduce", 32), ("sgp", 8), ("sgp", 32)]
+
+
+def test_later_sizes_change_no_rate(pilot):
+    find_rates, tasks = pilot
+    before = find_rates("16,24")
+    tasks.clear()
+    assert find_rates("16") == {16: before[16]}
+    assert not tasks
+    assert find_rates("16,24,64").items() >= before.items()
+    assert tasks == [("allreduce", 64), ("sgp", 64)]
+
+
+@pytest.mark.parametrize("ranks", [1, 2, 3, 16])
+def test_an_added_algorithm_is_searched_at_any_size(pilot, ranks):
+    find_rates, tasks = pilot
+    derived = 0.7 * 0.01 * math.sqrt(min(1, ranks / 8))
+    assert find_rates(ranks, "localsgd") == {ranks: pytest.approx(derived / 4, 0.01)}
+    assert tasks[-1] == ("localsgd", ranks)
+
+
+@pytest.mark.parametrize(("power", "count"), [(0, 3), (1, 4), (-3, 6), (50, 9)])
+def test_a_search_goes_on_only_while_its_best_rate_is_at_an_edge(power, count):
+    best = 0.01 * workload_search.RATE_RATIO**power
+    scores = workload_search.climb(lambda lr: abs(math.log(lr / best)), 0.01)
+    assert len(scores) == count
+    assert (min(scores) < best < max(scores)) == (power != 50)
