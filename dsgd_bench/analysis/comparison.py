@@ -26,7 +26,7 @@ from dsgd_bench.analysis.aggregation import (
     censored_time_to_target,
     seconds_per_epoch,
 )
-from dsgd_bench.analysis.display_names import Entry, name_rows
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN, Entry, name_rows
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
@@ -98,6 +98,8 @@ class ConfigSummary:
         The name of its row in the answer, which the forms of an algorithm share.
     shared : RunGroup or None
         The runs on the seeds that all rows of its condition have, if it has others too.
+    condition_name : str
+        The name of its condition in the answer, without the size; may be empty.
     """
 
     group: RunGroup
@@ -115,6 +117,23 @@ class ConfigSummary:
     below_resolution: bool = False
     display_name: str = ""
     shared: RunGroup | None = None
+    condition_name: str = ""
+
+    @property
+    def slowdown_name(self) -> str:
+        """The `condition_name`, or else the label of the slowdown."""
+        slowdown = self.trial.slowdown
+        return self.condition_name or (NO_SLOWDOWN if slowdown == "none" else slowdown)
+
+    @property
+    def place(self) -> str:
+        """The `condition_name`, after any size that varies; else the labels."""
+        case = self.case.split(", ")
+        if self.condition_name:
+            case = [
+                part for part in case if part.startswith(f"{self.trial.ranks} rank")
+            ]
+        return ", ".join(filter(None, (*case, self.slowdown_name)))
 
     @property
     def compared(self) -> RunGroup:

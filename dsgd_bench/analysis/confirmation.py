@@ -211,9 +211,17 @@ def find_standing(
 
 def _overtakes(config: ConfigSummary, confirmation: Confirmation) -> bool:
     leader = confirmation.leader
+    # Simulated seeds have chosen the leader over a row that was faster in few runs.
+    is_simulated = all(_has_seeds(row) for row in (config, leader))
+    if confirmation.has_held and is_simulated and len(config.group.rows) < NEW_SEEDS:
+        return False
     if not confirmation.has_held or _is_always_faster(config, leader):
         return True
     return find_closeness(config, measure_lead(config, leader, candidates=2)) is None
+
+
+def _has_seeds(config: ConfigSummary) -> bool:
+    return any(run.seed_record and run.seed_record.epochs for run in config.group.rows)
 
 
 def _infer_record(

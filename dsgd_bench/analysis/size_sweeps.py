@@ -48,6 +48,11 @@ class SizeSweep:
     points: tuple[tuple[int, ConfigSummary], ...]
 
     @property
+    def name(self) -> str:
+        """The `condition` by its name in the answer."""
+        return self.points[0][1].condition_name or self.condition
+
+    @property
     def sizes(self) -> list[int]:
         """The distinct sizes, in ascending order."""
         return sorted({size for size, _ in self.points})

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.labels import PARAMETERS_KEY
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config.cells.protocols import DILUTED, find_version
 from dsgd_bench.io.phrases import join_names
 
@@ -14,6 +15,18 @@ Settings = Mapping[str, Any]
 
 MAX_PLAIN_RANKS = 16
 """The most ranks on which all-reduce needs about its least samples of the digits."""
+
+SAMPLE_FACTOR = 1.3
+"""The factor by which another model's ratio of samples can differ from the digits'."""
+
+
+def represents_model(trial: TrialInfo) -> bool:
+    """Return whether the sweep's digits have a user's critical batch or model size."""
+    settings = trial.factors
+    has_digits = "protocol" in settings and settings.get("problem.kind") == "mlp"
+    has_own_size = PARAMETERS_KEY in settings and not trial.cell.condition
+    is_resized = has_digits and has_own_size and not settings.get("problem.file")
+    return is_diluted(settings) or is_resized
 
 
 def is_diluted(settings: Settings) -> bool:
@@ -58,8 +71,8 @@ def describe_dilution(trials: Sequence[Settings]) -> str:
     text = (
         f"Digits stand in for {batches}, so only the ratios of the times apply to your"
         " model. The throughput belongs to the cluster, whereas another model's samples"
-        " can differ by a factor of about 1.3, and by more with Adam; --workload trains"
-        " yours."
+        f" can differ by a factor of about {SAMPLE_FACTOR}, and by more with Adam;"
+        " --workload trains yours."
     )
     if not all(x.get(PARAMETERS_KEY) for x in filter(is_diluted, trials)):
         text += " Give its size with --parameters and --gradient-time."

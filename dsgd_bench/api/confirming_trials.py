@@ -12,15 +12,15 @@ from dsgd_bench.analysis.comparison import (
     ConfigSummary,
     compare_configs,
     select_seeds,
-    split_by_condition,
 )
 from dsgd_bench.analysis.confirmation import (
     NEW_SEEDS,
-    Confirmation,
     Pair,
     choose_pair,
-    find_confirmations,
 )
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.decision.result import Basis
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.expected_times import ExpectedSamples
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
@@ -30,6 +30,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.report.conditions import name_condition
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.tuning import TOLERANCE
 from dsgd_bench.study import results_folder
 from dsgd_bench.trace import command_record
 from dsgd_bench.trace.command_record import ConfirmationRecord
@@ -72,10 +73,10 @@ def plan_confirmation(
     summaries = compare_configs(group_runs(read_runs(study, folder)))
     added: dict[str, Trial] = {}
     has_lead = False
-    for configs in split_by_condition(summaries).values():
+    for verdict in decide_conditions(summaries, stored=stored):
+        configs, earlier = verdict.configs, verdict.confirmations
         if not any(_find_trial(config, requested) for config in configs):
             continue
-        earlier = find_confirmations(configs, stored)
         has_lead |= bool(earlier)
         planned: list[tuple[Pair, Runs]] = []
         for confirmation in earlier:
@@ -83,7 +84,7 @@ def plan_confirmation(
             is_requested = all(_find_trial(row, requested) for row in pair)
             if is_requested or not confirmation.is_complete:
                 planned.append((pair, confirmation.stored.runs))
-        if new := _plan_new(study, folder, configs, earlier):
+        if new := _plan_new(study, folder, verdict):
             planned.append(new)
         for pair, runs in planned:
             has_lead = True
@@ -97,21 +98,26 @@ def plan_confirmation(
     return list(added.values())
 
 
-def _plan_new(
-    study: Study,
-    folder: Path,
-    configs: Sequence[ConfigSummary],
-    earlier: Sequence[Confirmation],
-) -> tuple[Pair, Runs] | None:
+def _plan_new(study: Study, folder: Path, verdict: Verdict) -> tuple[Pair, Runs] | None:
     """Return a condition's untested pair, and runs that had no part in its choice."""
-    if not all(confirmation.is_complete for confirmation in earlier):
+    configs, earlier, result = (
+        list(verdict.configs),
+        verdict.confirmations,
+        verdict.result,
+    )
+    if verdict.interrupted:
         return None
     if len(configs) == 2 and not earlier:
         # Release 0.10.0 may have run the new seeds, which these two rows then share.
         seeds = {trial.seed for trial in study.trials}
         if all(config.group.seeds >= seeds for config in configs):
             configs = [select_seeds(config, seeds) for config in configs]
-    pair = choose_pair(configs, earlier, _find_expected_samples(study, folder, configs))
+    if result.basis is Basis.SIMULATED_SEEDS and result.rival and result.baseline:
+        has_lead = (result.speedup or 0.0) >= 1 + TOLERANCE
+        pair = Pair(result.rival, result.baseline) if has_lead else None
+    else:
+        expected = _find_expected_samples(study, folder, configs)
+        pair = choose_pair(configs, earlier, expected)
     if pair is None:
         return None
     seen = [run.trial for row in pair for run in row.compared.rows]

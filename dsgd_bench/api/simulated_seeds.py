@@ -14,6 +14,7 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench import report
 from dsgd_bench.analysis import run_cache
 from dsgd_bench.analysis.decision import estimate
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
 from dsgd_bench.compat import formats
@@ -23,6 +24,8 @@ from dsgd_bench.host import environment, parallel
 from dsgd_bench.io import input_files, printing
 from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.report.answer import crossover, main_table
+from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import results_folder
@@ -32,7 +35,7 @@ from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import seed_record
 from dsgd_bench.trace.seed_record import SeedRecord
 
-SEEDS = 32
+SEEDS = estimate.FULL_SEEDS
 
 SEEDS_VARIABLE = "DSGD_BENCH_SIMULATED_SEEDS"
 """Variable that replaces `SEEDS`; below 2, nothing is simulated."""
@@ -47,11 +50,17 @@ DEFERRED = SeedRecord(obstacle="they have not been simulated yet", is_deferred=T
 
 
 class _Task(NamedTuple):
-    """A finished trial's folder, and the trial that simulates its seeds."""
+    """A finished trial's folder, and the trial that simulates its seeds.
+
+    `has_seeds` says that an estimate can use those which are stored. A task that is not
+    `is_contested` can only confirm a lead of all-reduce.
+    """
 
     folder: TrialFolder
     simulated: Trial
     throughput_error: float
+    has_seeds: bool = False
+    is_contested: bool = True
 
 
 class _Simulation(NamedTuple):
@@ -115,11 +124,13 @@ def simulate_missing(
     plugins: Collection[str] = (),
     silent: bool = False,
     max_processes: int | None = None,
+    is_requested: bool = False,
 ) -> None:
     """Store the seeds that an answer lacks, unless that takes over `limit` seconds.
 
     Only the `plugins` that the caller has loaded are run, and none from the results.
     Without `max_processes`, the cores and the memory alone limit the processes.
+    If it `is_requested`, all sizes get seeds, and enough of them for an estimate.
 
     Raises
     ------
@@ -127,17 +138,29 @@ def simulate_missing(
         If the folder cannot be written.
     """
     count = count_seeds()
+    if is_requested and count < estimate.MIN_SEEDS:
+        count = SEEDS
     if count < 2:
         return
+    columns = answer.columns if is_requested else _list_answered(answer.columns)
     with threadpool_limits(1):
-        simulations = _group_tasks(_plan_tasks(answer, set(plugins)), count)
+        tasks = [
+            task
+            for column in columns
+            for task in _plan_tasks(answer, column.verdict, count, set(plugins))
+        ]
+        simulations = _group_tasks(tasks, count)
         if not simulations:
             return
         processes = parallel.count_processes(
             max_processes or len(simulations), [each.nbytes for each in simulations]
         )
         cpu_seconds = sum(simulation.seconds for simulation in simulations)
-        seconds = max(cpu_seconds / processes, simulations[0].seconds)
+        contested = [task for task in tasks if task.is_contested]
+        if contested and _predict_seconds(simulations, processes) > limit:
+            _defer([task for task in tasks if not task.is_contested])
+            simulations = _group_tasks(contested, count)
+        seconds = _predict_seconds(simulations, processes)
         finished = [False] * len(simulations)
         if seconds <= limit:
             if not silent:
@@ -150,8 +173,7 @@ def simulate_missing(
             finished = parallel.run_tasks(calls, processes)
     for simulation, has_finished in zip(simulations, finished, strict=True):
         if not has_finished:
-            for task in simulation.tasks:
-                _store(task.folder, DEFERRED)
+            _defer(simulation.tasks)
     if not all(finished):
         words = ["dsgd-bench", "report", str(answer.folder), "--estimate"]
         printing.print_stderr(
@@ -160,30 +182,50 @@ def simulate_missing(
         )
 
 
-def _plan_tasks(answer: StudyReport, plugins: set[str]) -> list[_Task]:
-    """Return the open conditions' tasks, and store the obstacle of any other."""
+def _list_answered(columns: Sequence[Column]) -> list[Column]:
+    """Return the columns of the answer's lines, and of its scans of sizes."""
+    scanned = [x for sizes in crossover.list_size_scans(columns) for x in sizes]
+    needed = set(map(id, (*main_table.select_columns(columns), *scanned)))
+    return [column for column in columns if id(column) in needed]
+
+
+def _predict_seconds(simulations: Sequence[_Simulation], processes: int) -> float:
+    seconds = [simulation.seconds for simulation in simulations]
+    return max(sum(seconds) / processes, *seconds)
+
+
+def _defer(tasks: Sequence[_Task]) -> None:
+    for task in tasks:
+        if not task.has_seeds:
+            _store(task.folder, DEFERRED)
+
+
+def _plan_tasks(
+    answer: StudyReport, verdict: Verdict, count: int, plugins: set[str]
+) -> list[_Task]:
+    """Return the tasks of an open condition, or else store its obstacle."""
+    if not verdict.needs_estimate:
+        return []
+    is_contested = bool(estimate.list_candidates(verdict.configs, only_contested=True))
     tasks = []
-    largest = max((column.size for column in answer.columns), default=0)
-    for column in answer.columns:
-        verdict = column.verdict
-        if column.size < largest or not verdict.needs_estimate:
+    # Rivals come first, since an obstacle makes all-reduce's seeds useless.
+    for config in reversed(estimate.list_candidates(verdict.configs)):
+        stored = estimate.find_record(config) or SeedRecord()
+        if (
+            stored.dsgd_format > formats.SEED_RECORD.version
+            or len(stored.epochs) >= count
+        ):
             continue
-        planned: list[_Task] = []
-        # Rivals come first, since an obstacle makes all-reduce's seeds useless.
-        for config in reversed(estimate.list_candidates(verdict.configs)):
-            stored = estimate.find_record(config)
-            is_newer = stored and stored.dsgd_format > formats.SEED_RECORD.version
-            if is_newer or (stored and stored.epochs):
-                continue
-            run = next(x for x in config.group.rows if x.trial.id in answer.traces)
-            folder = TrialFolder(answer.traces[run.trial.id].parent)
-            task = _plan_task(folder, run, plugins)
-            if isinstance(task, str):
+        has_seeds = len(stored.epochs) >= estimate.MIN_SEEDS
+        run = next(x for x in config.group.rows if x.trial.id in answer.traces)
+        folder = TrialFolder(answer.traces[run.trial.id].parent)
+        task = _plan_task(folder, run, plugins)
+        if isinstance(task, str):
+            if not has_seeds:
                 _store(folder, SeedRecord(obstacle=task.format(name=config.name)))
-                planned = []
-                break
-            planned.append(task)
-        tasks += planned
+                return []
+        else:
+            tasks.append(task._replace(has_seeds=has_seeds, is_contested=is_contested))
     return tasks
 
 

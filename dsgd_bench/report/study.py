@@ -24,7 +24,8 @@ from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
 from dsgd_bench.report import paper_claims, provenance
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.answer.answer import build_overview
-from dsgd_bench.report.answer.grid import Column, describe_cells, list_columns
+from dsgd_bench.report.answer.grid import Column, list_columns, name_conditions
+from dsgd_bench.report.answer.main_table import describe_cells
 from dsgd_bench.report.answer.overview import Overview
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
@@ -119,6 +120,8 @@ class StudyReport:
     def of(cls, collected: CollectedTrials) -> "StudyReport":
         """Analyze the trials collected from one study folder."""
         configs = tuple(compare_configs(group_runs(collected.rows)))
+        if cls is StudyReport and any(config.trial.target for config in configs):
+            configs = tuple(name_conditions(configs))
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
         absent = [entry.trial for entry in collected.absent]
         verdicts = tuple(

@@ -7,13 +7,18 @@ that seed's samples. The estimate is withheld if the simulation is unlike the ru
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import Enum
 from math import exp, hypot, inf, log, sqrt
-from statistics import NormalDist, fmean, stdev
+from statistics import NormalDist, fmean, geometric_mean, stdev
 from typing import NamedTuple
 
 from dsgd_bench.analysis.aggregation import censored_time_to_target
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
+from dsgd_bench.analysis.metrics.run_record import (
+    RunMetrics,
+    per_epoch,
+    undisturbed_fraction,
+)
 from dsgd_bench.analysis.stats.alpha_spending import ALPHA
 from dsgd_bench.analysis.ties import is_due_to_shared_cores
 from dsgd_bench.analysis.winners import median_seconds
@@ -22,6 +27,13 @@ from dsgd_bench.trace.seed_record import SeedRecord
 
 MAX_RATIO_TO_ALL_REDUCE, MAX_RATIO_TO_FASTEST = 1.15, 1.25
 """A row is simulated if its measured time is within both of these factors."""
+
+MIN_SEEDS, FULL_SEEDS = 6, 32
+"""The fewest seeds of an estimate, and the usual number."""
+
+MIN_PACE_CHANGE, MAX_PACE_CHANGE = 0.05, 0.2
+"""Log ratios of the time per sample until the target to that of the whole run. Beyond
+the first and the noise, only the former counts; beyond the second, neither does."""
 
 MAX_MISMATCH = 0.15
 """Largest relative difference of the simulated staleness or bytes from the measured."""
@@ -38,6 +50,28 @@ MACHINE_ERROR = 0.025
 
 INTERVAL_ERRORS = 2.0
 """Half the width of the 95 % interval, in standard errors."""
+
+
+class Obstacle(Enum):
+    """The reasons to withhold an estimate; a value can follow "because"."""
+
+    STORED = "{}"
+    FEW_SEEDS = "only {} seeds were simulated"
+    MISSES = "{} misses the target on {} of {} simulated seeds"
+    STALENESS = "{} has a staleness of {:.1f}, but of {:.1f} in the simulator"
+    TRAFFIC = "{} sends {:,.0f} bytes per gradient, but {:,.0f} in the simulator"
+    SAMPLES = "{} needed {:.2f} times the samples of its simulated seeds"
+    PACE = "the time per sample of {} changed during its run"
+    DISTURBED = "the disturbance of {} could explain the difference"
+
+
+class RowTime(NamedTuple):
+    """A row's time and epochs; `is_scaled` if only its ratio to another is measured."""
+
+    config: ConfigSummary
+    seconds: float
+    epochs: float
+    is_scaled: bool = False
 
 
 @dataclass(frozen=True)
@@ -58,6 +92,10 @@ class SpeedupEstimate:
         The measured factor of the speedup, which is then divided by `sample_ratio`.
     seeds : int
         Number of simulated seeds.
+    is_clear_loss : bool
+        Whether `baseline` is faster in the sense of `is_clear`.
+    times : tuple of RowTime
+        The geometric means of the rows whose simulation agrees with their runs.
     """
 
     leader: ConfigSummary
@@ -67,6 +105,8 @@ class SpeedupEstimate:
     is_significant: bool
     throughput_ratio: float
     seeds: int
+    is_clear_loss: bool = False
+    times: tuple[RowTime, ...] = ()
 
     @property
     def sample_ratio(self) -> float:
@@ -84,21 +124,37 @@ class WithheldEstimate(NamedTuple):
 
     reason: str
     is_deferred: bool = False
+    obstacle: Obstacle = Obstacle.STORED
 
 
 class _RowTimes(NamedTuple):
-    """A row's log time on each seed, and the standard error that they all share."""
+    """A row's log time on each seed, and the standard error that they all share.
+
+    `pace_change` is a log ratio as in `MAX_PACE_CHANGE`, and `quiet` a low estimate of
+    the mean log time without disturbances.
+    """
 
     config: ConfigSummary
     record: SeedRecord
     logs: list[float]
     error: float
+    pace_change: float
+    quiet: float
+
+    @property
+    def mean(self) -> RowTime:
+        """The geometric means over the seeds."""
+        epochs = geometric_mean(self.record.epochs[: len(self.logs)])
+        return RowTime(self.config, exp(fmean(self.logs)), epochs)
 
 
-def list_candidates(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Return all forms of all-reduce and the rows that could beat or tie them, if any.
+def list_candidates(
+    configs: Sequence[ConfigSummary], *, only_contested: bool = False
+) -> list[ConfigSummary]:
+    """Return all forms of all-reduce and the rows that could beat or tie them.
 
-    `configs` are those of one condition of a sweep; other studies have no candidates.
+    Without such rows, the nearest ones count, unless `only_contested`. `configs` are
+    those of one condition of a sweep; other studies have no candidates.
     """
     timed = [
         config
@@ -106,26 +162,32 @@ def list_candidates(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
         if config.can_win and config.has_result and config.group.median(per_epoch)
     ]
     forms = [config for config in timed if config.trial.is_all_reduce]
+    others = [config for config in timed if not config.trial.is_all_reduce]
     baseline_seconds = min(map(median_seconds, forms), default=inf)
-    if not 0.0 < baseline_seconds < inf:
+    rival_seconds = min(map(median_seconds, others), default=inf)
+    if not (0.0 < baseline_seconds < inf and 0.0 < rival_seconds < inf):
         return []
     if not (forms[0].trial.target and forms[0].trial.factors.get("protocol")):
         return []
     limit = min(
-        MAX_RATIO_TO_ALL_REDUCE * baseline_seconds,
-        MAX_RATIO_TO_FASTEST * min(map(median_seconds, timed)),
+        MAX_RATIO_TO_ALL_REDUCE * baseline_seconds, MAX_RATIO_TO_FASTEST * rival_seconds
     )
-    rivals = [
-        config
-        for config in timed
-        if not config.trial.is_all_reduce and 0.0 < median_seconds(config) <= limit
-    ]
-    return [*forms, *rivals] if rivals else []
+    if limit < rival_seconds:
+        if only_contested:
+            return []
+        limit = (1 + TOLERANCE) * rival_seconds
+    return [*forms, *(config for config in others if median_seconds(config) <= limit)]
 
 
 def find_record(config: ConfigSummary) -> SeedRecord | None:
     """Return the simulated seeds of a configuration, which any of its runs may hold."""
     records = [run.seed_record for run in config.group.rows if run.seed_record]
+    trial = config.trial
+    is_skewed = trial.factors.get("problem.shards.by", "even") != "even"
+    is_elastic = trial.facts and "center" in trial.facts.traits
+    if (trial.is_all_reduce and is_skewed) or is_elastic or trial.algorithm == "diloco":
+        # The seeds of format 1 have the wrong samples for these.
+        records = [record for record in records if record.dsgd_format != 1]
     return max(records, key=lambda record: len(record.epochs), default=None)
 
 
@@ -135,37 +197,57 @@ def estimate_speedup(
     """Return the estimate of one condition; None if its seeds were not simulated."""
     candidates = list_candidates(configs)
     records = [record for config in candidates if (record := find_record(config))]
-    for record in records:
+    # A later simulation would meet any obstacle, so that is the reason to give.
+    for record in sorted(records, key=lambda record: record.is_deferred):
         if not record.epochs:
             return WithheldEstimate(record.obstacle, record.is_deferred)
-    seeds = min((len(record.epochs) for record in records), default=0)
-    if len(records) < len(candidates) or seeds < 2:
+    if not records or len(records) < len(candidates):
         return None
+    seeds = min(len(record.epochs) for record in records)
+    if seeds < MIN_SEEDS:
+        return _withhold(Obstacle.FEW_SEEDS, seeds)._replace(is_deferred=True)
 
     rows = [_time_seeds(*pair, seeds) for pair in zip(candidates, records, strict=True)]
+    rows.sort(key=lambda row: fmean(row.logs))
     forms = [row for row in rows if row.config.trial.is_all_reduce]
     rivals = [row for row in rows if not row.config.trial.is_all_reduce]
-    pair = []
-    for group in (rivals, forms):
-        best = min(group, key=lambda row: fmean(row.logs))
-        pair.append(best)
-        for row in group:  # a row that ran faster may have lost only in the simulator
-            has_run_faster = median_seconds(row.config) < median_seconds(best.config)
-            if (row is best or has_run_faster) and (reason := _find_mismatch(row)):
-                return WithheldEstimate(reason)
-    others = sum(x.can_win and not x.trial.is_all_reduce for x in configs)
-    return _compare_rows(pair[0], pair[1], others)
+    for best, *others in (rivals, forms):
+        # A row that ran faster may have lost only in the simulator.
+        seconds = median_seconds(best.config)
+        for row in best, *(x for x in others if median_seconds(x.config) < seconds):
+            if mismatch := _find_mismatch(row):
+                return mismatch
+    count = sum(x.can_win and not x.trial.is_all_reduce for x in configs)
+    return _compare_rows(rivals, forms, count)
+
+
+def _withhold(obstacle: Obstacle, *values: object) -> WithheldEstimate:
+    return WithheldEstimate(obstacle.value.format(*values), obstacle=obstacle)
 
 
 def _time_seeds(config: ConfigSummary, record: SeedRecord, seeds: int) -> _RowTimes:
     group = config.group
     epoch_seconds = group.values(per_epoch)
-    seconds = exp(fmean(map(log, epoch_seconds)))
-    averaging = group.mean(_measure_averaging) or 0.0
-    logs = [log(seconds * epochs + averaging) for epochs in record.epochs[:seeds]]
     machine_error = MACHINE_ERROR if group.first.fabric == "mpi" else 0.0
     error = hypot(record.throughput_error, machine_error) / sqrt(len(epoch_seconds))
-    return _RowTimes(config, record, logs, error)
+    seconds, change = geometric_mean(epoch_seconds), group.mean(_measure_pace) or 0.0
+    if abs(change) > max(MIN_PACE_CHANGE, INTERVAL_ERRORS * error):
+        seconds *= exp(change)
+    averaging = group.mean(_measure_averaging) or 0.0
+    logs = [log(seconds * epochs + averaging) for epochs in record.epochs[:seeds]]
+    fraction = max(group.mean(undisturbed_fraction) or 0.0, 0.01)
+    return _RowTimes(config, record, logs, error, change, fmean(logs) + log(fraction))
+
+
+def _measure_pace(run: RunMetrics) -> float | None:
+    """Return the log ratio of the time per sample until the target to the run's."""
+    target, epoch_seconds = run.target, run.times.per_epoch
+    if not (target.seconds and target.epochs and epoch_seconds):
+        return None
+    # The samples were counted between the average model's crossing and a rank's.
+    first, last = sorted((target.free_average or target.seconds, target.seconds))
+    expected = target.epochs * epoch_seconds
+    return log(min(max(expected, first), last) / expected)
 
 
 def _measure_averaging(run: RunMetrics) -> float | None:
@@ -174,37 +256,27 @@ def _measure_averaging(run: RunMetrics) -> float | None:
     return max(0.0, seconds - free_average) if seconds and free_average else None
 
 
-def _find_mismatch(row: _RowTimes) -> str:
-    """Return how a row's simulation differs from its runs, or ``""`` if they agree."""
+def _find_mismatch(row: _RowTimes) -> WithheldEstimate | None:
+    """Return how a row's simulation differs from its runs, unless they agree."""
     name, group, record = row.config.name, row.config.group, row.record
     if record.missed > MAX_MISSED_FRACTION * len(record.epochs):
-        return (
-            f"{name} misses the target on {record.missed} of {len(record.epochs)}"
-            " simulated seeds"
-        )
+        return _withhold(Obstacle.MISSES, name, record.missed, len(record.epochs))
+    if abs(row.pace_change) > MAX_PACE_CHANGE:
+        return _withhold(Obstacle.PACE, name)
     staleness = group.mean(lambda run: run.staleness.mean)
     if _differs(staleness, record.staleness):
-        return (
-            f"{name} has a staleness of {staleness:.1f}, but of {record.staleness:.1f}"
-            " in the simulator"
-        )
+        return _withhold(Obstacle.STALENESS, name, staleness, record.staleness)
     bytes_out = group.mean(lambda run: run.traffic.bytes_out)
     if _differs(bytes_out, record.bytes_out):
-        return (
-            f"{name} sends {bytes_out:,.0f} bytes per gradient, but"
-            f" {record.bytes_out:,.0f} in the simulator"
-        )
+        return _withhold(Obstacle.TRAFFIC, name, bytes_out, record.bytes_out)
     measured = [log(epochs) for epochs in group.values(_count_epochs) if epochs > 0]
     simulated = [log(epochs) for epochs in record.epochs]
     deviation = max(stdev(simulated), MIN_DEVIATION)
     error = deviation * sqrt(1 / max(len(measured), 1) + 1 / len(simulated))
     difference = fmean(measured or simulated) - fmean(simulated)
     if abs(difference) > MAX_DEVIATIONS * error:
-        return (
-            f"{name} needed {exp(difference):.2f} times the samples of its simulated"
-            " seeds"
-        )
-    return ""
+        return _withhold(Obstacle.SAMPLES, name, exp(difference))
+    return None
 
 
 def _differs(measured: float | None, simulated: float | None) -> bool:
@@ -222,26 +294,46 @@ def _count_epochs(run: RunMetrics) -> float | None:
 
 
 def _compare_rows(
-    leader: _RowTimes, baseline: _RowTimes, others: int
-) -> SpeedupEstimate:
-    """Return the speedup of a leader that is the best of a number of `others`."""
+    rivals: Sequence[_RowTimes], forms: Sequence[_RowTimes], others: int
+) -> SpeedupEstimate | WithheldEstimate:
+    """Compare the first of both kinds; that rival is the best of `others` rows."""
+    leader, baseline = rivals[0], forms[0]
     gains = [slow - fast for slow, fast in zip(baseline.logs, leader.logs, strict=True)]
     seeds, gain = len(gains), fmean(gains)
-    error = hypot(stdev(gains) / sqrt(seeds), leader.error, baseline.error)
-    margin = INTERVAL_ERRORS * error
-    required = max(margin, NormalDist().inv_cdf(1 - ALPHA / others) * error)
-    is_significant = gain > required and not is_due_to_shared_cores(
-        leader.config, baseline.config, exp(gain)
-    )
-    own, other = (fmean(map(log, x.record.epochs[:seeds])) for x in (leader, baseline))
+    # This approximates the wider tails of Student's distribution for few seeds.
+    widening = 1 + max(0.0, 2 / (seeds - 1) - 2 / (FULL_SEEDS - 1))
+    error = hypot(widening * stdev(gains) / sqrt(seeds), leader.error, baseline.error)
+
+    significant, margins = [], []
+    for winner, losers, choices in (
+        (leader, forms, others),
+        (baseline, rivals, len(forms)),
+    ):
+        lead = fmean(losers[0].logs) - fmean(winner.logs)
+        quietest = min(losers, key=lambda row: row.quiet)
+        lost = fmean(losers[0].logs) - quietest.quiet
+        required = (
+            max(INTERVAL_ERRORS, NormalDist().inv_cdf(1 - ALPHA / choices)) * error
+        )
+        if (
+            lost
+            and lead > required
+            and lead - lost <= max(required, log(1 + TOLERANCE))
+        ):
+            return _withhold(Obstacle.DISTURBED, quietest.config.name)
+        is_shared = is_due_to_shared_cores(winner.config, losers[0].config, exp(lead))
+        significant.append(lead > required and not is_shared)
+        margins.append(INTERVAL_ERRORS * error + lost)
     return SpeedupEstimate(
         leader.config,
         baseline.config,
         speedup=exp(gain),
-        interval=(exp(gain - margin), exp(gain + margin)),
-        is_significant=is_significant,
-        throughput_ratio=exp(gain + own - other),
+        interval=(exp(gain - margins[0]), exp(gain + margins[1])),
+        is_significant=significant[0],
+        throughput_ratio=exp(gain) * leader.mean.epochs / baseline.mean.epochs,
         seeds=seeds,
+        is_clear_loss=significant[1] and exp(-gain) >= 1 + TOLERANCE,
+        times=tuple(row.mean for row in (*forms, *rivals) if not _find_mismatch(row)),
     )
 
 

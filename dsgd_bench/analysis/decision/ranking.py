@@ -18,6 +18,7 @@ from dsgd_bench.analysis.decision.doubts import (
     find_unresolved,
 )
 from dsgd_bench.analysis.decision.estimate import estimate_speedup
+from dsgd_bench.analysis.decision.evidence import choose_result
 from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN
 from dsgd_bench.analysis.leader import Lead, measure_lead
@@ -50,6 +51,7 @@ def decide_conditions(
     """
     conditions = split_by_condition(configs)
     any_slowdown = any(slowdown != "none" for _, slowdown in conditions)
+    largest = max((config.trial.ranks for config in configs), default=0)
     verdicts = []
     for (case, slowdown), members in conditions.items():
         label = NO_SLOWDOWN if slowdown == "none" else slowdown
@@ -72,7 +74,12 @@ def decide_conditions(
             verdict = _compare_rows(verdict, unresolved, confirmed)
         if verdict.needs_estimate:
             verdict = replace(verdict, estimate=estimate_speedup(ranking))
-        verdicts.append(verdict)
+        result = choose_result(
+            verdict,
+            can_confirm=members[0].trial.ranks == largest,
+            lacks_baseline=any(rival.is_all_reduce for rival in unresolved),
+        )
+        verdicts.append(replace(verdict, result=result))
     return verdicts
 
 
@@ -150,8 +157,8 @@ def _compare_rows(
     tied: list[ConfigSummary] = []
     close: list[tuple[Lead, Closeness]] = []
     leads: list[Lead] = []
-    for rival in rivals:
-        lead = _test_row(winner, rival, forms, confirmed)
+    tested = tuple(_test_row(winner, rival, forms, confirmed) for rival in rivals)
+    for rival, lead in zip(rivals, tested, strict=True):
         closeness = find_closeness(winner, lead)
         if confirmed and rival.trial.is_all_reduce and rival is not confirmed.over:
             closeness = None  # the baseline, which is better on average, stands for it
@@ -177,6 +184,7 @@ def _compare_rows(
         tie=Tie.SEARCH if tied else None,
         close=tuple(lead.over for lead, _ in close),
         undecided=undecided,
+        leads=tested,
         has_confirmation=confirmed is not None,
     )
     if close:

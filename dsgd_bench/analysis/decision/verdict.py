@@ -7,12 +7,13 @@ from math import inf
 from dsgd_bench.analysis.baseline_forms import list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, Confirmation, find_standing
-from dsgd_bench.analysis.decision.doubts import Doubt, NoWinner
+from dsgd_bench.analysis.decision.doubts import Doubt, DoubtKind, NoWinner
 from dsgd_bench.analysis.decision.estimate import (
     SpeedupEstimate,
     WithheldEstimate,
     describe_estimate,
 )
+from dsgd_bench.analysis.decision.result import Result
 from dsgd_bench.analysis.leader import Lead, split_speedup
 from dsgd_bench.analysis.ties import Closeness, Tie
 from dsgd_bench.analysis.winners import keep_best_forms, list_contenders, median_seconds
@@ -77,7 +78,11 @@ class Verdict:
         The condition's confirmations, complete or not, with the latest one last.
     estimate : SpeedupEstimate, WithheldEstimate or None
         The result of simulated seeds, if they are stored and the verdict
-        `needs_estimate`. All other attributes are measured.
+        `needs_estimate`. All other attributes but `result` are measured.
+    result : Result
+        The result that the answer states, from the estimate or else from the runs.
+    leads : tuple of Lead
+        The winner's lead over each other ranked row, best first.
     doubt_causes : tuple of Doubt
         The `doubts` as records.
     no_winner : NoWinner or None
@@ -103,6 +108,8 @@ class Verdict:
     lead: Lead | None = field(default=None, kw_only=True)
     undecided: tuple[ConfigSummary, ...] = field(default=(), kw_only=True)
     doubt_causes: tuple[Doubt, ...] = field(default=(), kw_only=True)
+    result: Result = field(default=Result(), kw_only=True)
+    leads: tuple[Lead, ...] = field(default=(), kw_only=True)
     no_winner: NoWinner | None = field(default=None, kw_only=True)
 
     @property
@@ -122,8 +129,9 @@ class Verdict:
 
     @property
     def needs_estimate(self) -> bool:
-        """Whether the runs are sound, but too few to outrank simulated seeds."""
-        if self.winner is None or self.doubt_causes:
+        """Whether the runs are at most disturbed, and too few to outrank seeds."""
+        kinds = {doubt.kind for doubt in self.doubt_causes} - {DoubtKind.DISTURBED}
+        if self.winner is None or kinds:
             return False
         is_confirmed = any(x.is_complete for x in self.confirmations)
         return not is_confirmed and len(self.winner.compared.rows) < NEW_SEEDS
@@ -197,6 +205,12 @@ class Verdict:
         return bool(contenders) and all(config.group.tuning for config in contenders)
 
     @property
+    def place(self) -> str:
+        """The `condition` by its name in the answer."""
+        is_named = self.configs and self.configs[0].condition_name
+        return self.configs[0].place if is_named else self.condition
+
+    @property
     def text(self) -> str:
         """The sentence, preceded by its condition."""
         return f"{self.condition}: {self.sentence}" if self.condition else self.sentence
@@ -241,6 +255,7 @@ class Verdict:
             "sample_ratio": samples,
             "confirmations": [x.record() for x in self.confirmations],
             **describe_estimate(self.estimate),
+            "result": self.result.record(),
         }
 
     def list_figures(self, prefix: str = "") -> list[FigureOfMerit]:  # noqa: ARG002 (for subclasses)

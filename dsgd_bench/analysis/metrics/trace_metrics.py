@@ -211,7 +211,16 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         injected_seconds=per_sample.injected,
         core_waits=per_sample.core_waits,
         sharing_cost=estimate_sharing_cost(trace),
+        seconds_per_rank={span: tuple(per_rank[span].tolist()) for span in SPANS},
+        seconds_to_target=_sum_spans_to_target(trace),
     )
+
+
+def _sum_spans_to_target(trace: "Trace") -> dict[str, float]:
+    if not (seconds := target_metrics(trace).seconds):
+        return {}
+    is_counted = (trace["start"] < seconds) & _worker_mask(trace)[:, None]
+    return {span: float(np.nansum(trace[span][is_counted])) for span in SPANS}
 
 
 def staging_fraction(trace: "Trace") -> float | None:

@@ -56,8 +56,8 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--estimate",
         action="store_true",
-        help="first simulate and store the seeds that a sweep's speedups lack, which "
-        "a job on several nodes may have left out",
+        help="first simulate and store the seeds that a sweep's speedups lack, at "
+        "all of its sizes",
     )
     add_report_settings_option(command)
     add_output_options(command)
@@ -80,7 +80,7 @@ def execute(arguments: argparse.Namespace) -> int:
             from dsgd_bench.api.simulated_seeds import simulate_missing
 
             for study in study_report.studies:
-                simulate_missing(study.selected)
+                simulate_missing(study.selected, is_requested=True)
             study_report = read_report(*arguments.results, settings=settings)
     study_status = study_report.status()
     output = OutputMode.choose(arguments)

@@ -4,13 +4,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.decision.verdict import TO_TARGET
 from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.answer import (
-    lead,
+    crossover,
     main_table,
     next_step,
     notes,
+    result_lines,
     setup,
     table,
     verdict,
@@ -60,30 +62,28 @@ def build_overview(
 
 def _build_answer(columns: Sequence[Column]) -> Overview:
     verdicts = [column.verdict for column in columns]
-    headline = choose_headline(columns)
     shown = main_table.select_columns(columns)
-    times, footnotes = main_table.build_main_table(shown)
-    all_times = table.build_table(columns)
-    estimates = lead.list_stated_estimates(columns)
-    reasons = (
-        notes.explain_stated(lead.list_stated(headline, columns), columns),
-        notes.explain_estimates(estimates),
-    )
+    results, times, footnotes = main_table.build_tables(shown)
+    all_times = table.format_table(columns, table.list_rows(columns))
+    scaling = notes.describe_scaling(columns), notes.describe_negative_scaling(columns)
     brief = [
-        Note("Why", " ".join(filter(None, reasons))),
-        Note("Scaling", notes.describe_scaling(columns)),
-        Note("Model", notes.describe_stand_in(columns)),
-        Note("Next", next_step.advise(headline, columns)),
-        Note("Key", table.explain_marks(times, shown)),
         *footnotes,
+        Note("Why", notes.explain_results(shown)),
+        Note("Scaling", " ".join(filter(None, scaling))),
+        Note("Seeds", notes.describe_seeds(shown)),
+        Note("Model", notes.describe_stand_in(shown)),
+        Note("Next", next_step.advise(choose_headline(columns), columns)),
+        Note("Scan", crossover.describe_scans(columns, shown)),
     ]
     details = [Note("Method", verdict.shared_caveats(verdicts))]
     for index, column in enumerate(columns):
-        clauses = [lead.describe_verdict(column.verdict), *notes.list_causes(column)]
+        factors = notes.explain_speedup(column, has_cause=False)
+        causes = "; ".join(filter(None, [factors, *notes.list_causes(column)]))
         forms = notes.describe_forms(column.verdict.rows)
         sentences = (
-            f"{column.place}, {'; '.join(clauses)}.",
-            lead.describe_estimate(column.verdict),
+            result_lines.describe_result(column),
+            f"Why: {causes}." if causes else "",
+            notes.describe_seeds([column]),
             f"Forms: {forms}." if forms else "",
         )
         text = " ".join(filter(None, sentences))
@@ -98,22 +98,30 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
             Note("Trained", setup.describe_training(columns)),
             Note("Machine", setup.describe_machine(shown)),
         ),
-        lead=lead.write_lead(headline, columns),
-        answer_tables=(times,),
+        lead=" ".join(map(result_lines.describe_result, shown)),
+        answer_tables=(results, times),
+        result_trials=tuple(_find_trial(column) for column in shown),
         full_table=None if is_whole else all_times,
         tables=(TableSection("", all_times, ()),),
         notes=tuple(note for note in brief + details if note.text),
         brief_notes=sum(bool(note.text) for note in brief),
-        caveats=tuple(_list_doubts(columns)) if len(columns) > 1 else (),
+        caveats=tuple(_list_doubts(columns)),
         has_grid=True,
     )
+
+
+def _find_trial(column: Column) -> str:
+    """Return the id of a trial of the row that a result names first."""
+    result = column.verdict.result
+    return (result.leader or result.rival or column.verdict.configs[0]).trial.id
 
 
 def _list_doubts(columns: Sequence[Column]) -> list[str]:
     """Return each reason to distrust a winner once, with the affected columns."""
     places: dict[str, list[str]] = {}
     for column in columns:
-        for doubt in column.verdict.doubts:
+        is_estimate = column.verdict.result.basis is Basis.SIMULATED_SEEDS
+        for doubt in () if is_estimate else column.verdict.doubts:
             places.setdefault(doubt, []).append(column.place.removeprefix("On "))
     sentences = []
     for doubt, affected in places.items():
@@ -121,5 +129,6 @@ def _list_doubts(columns: Sequence[Column]) -> list[str]:
         where = (
             "all conditions" if is_general else join_first(affected, MAX_LISTED, "; ")
         )
-        sentences.append(f"{verdict.DO_NOT_RELY} ({where}): {doubt}.")
+        where = f" ({where})" if len(columns) > 1 else ""
+        sentences.append(f"{verdict.DO_NOT_RELY}{where}: {doubt}.")
     return sentences

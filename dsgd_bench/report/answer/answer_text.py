@@ -7,6 +7,7 @@ from itertools import groupby
 
 from dsgd_bench.io.alignment import GAP, align_row
 from dsgd_bench.io.escape import printable
+from dsgd_bench.report.answer import result_lines
 from dsgd_bench.report.answer import table as times_table
 from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.study import StudyReport
@@ -25,17 +26,16 @@ _SENTENCE_BREAK = re.compile(r"(?<=\.) (?=[A-Z])")
 def format_answer(overview: Overview, width: int) -> list[str]:
     """Return the paragraphs of the answer, which are the same in any wide terminal."""
     width = min(width, MAX_COLUMNS)
-    lead = wrap_paragraph(overview.lead, width, indent=0)
     notes = [_format_note(note, width) for note in overview.notes]
     if overview.has_grid:
         parts = [_format_note(note, width) for note in overview.setup]
-        for table in overview.answer_tables:
-            parts += times_table.render_text(table, width)
-        parts += ["", lead, *notes]
+        results, times = overview.answer_tables
+        parts += result_lines.render_text(results, width)
+        parts += [*times_table.render_text(times, width), "", *notes]
         if overview.full_table:
             parts += times_table.render_text(overview.full_table, width)
         return parts
-    parts = [lead]
+    parts = [wrap_paragraph(overview.lead, width, indent=0)]
     for table in overview.answer_tables:
         wrapped = wrap_cells(table, width)
         fits = not table.has_units and table_width(wrapped) <= width

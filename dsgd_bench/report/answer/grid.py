@@ -1,28 +1,25 @@
 """A study as one grid of rows, sizes and conditions, for its table and key figures."""
 
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
-from typing import Any
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
+from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
+from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.display_names import (
-    NO_SLOWDOWN,
     name_further_conditions,
     name_slowdowns,
     read_slow_links,
 )
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.size_sweeps import choose_size_unit, list_condition_keys
-from dsgd_bench.analysis.ties import Closeness
-from dsgd_bench.analysis.winners import median_seconds, speedup_bound
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.config.cells.conditions import LARGE_MESSAGES_NAME
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.export.metrics import PRINTED
-from dsgd_bench.report.tables.numbers import format_si
+from dsgd_bench.report.tables.numbers import TIMES, format_si
 from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec.own_batch import list_replaced_keys
 from dsgd_bench.spec.trial import SlowdownSpec, format_bit_rate
@@ -66,10 +63,11 @@ class Column:
 
     @property
     def phrase(self) -> str:
-        """The condition in a heading or a sentence, where throttled links are slow."""
+        """The condition's one name in all tables, figures and sentences."""
         if self.slowdown == THROTTLED:
             return self.settings.replace(LARGE_MESSAGES_NAME, SLOW_LINKS)
-        return self.condition
+        name = re.sub(rf"{LARGE_MESSAGES_NAME} at ([^,]+)", r"\1 links", self.condition)
+        return name.replace(" times slower", f"{TIMES} slower")
 
     @property
     def short_phrase(self) -> str:
@@ -82,16 +80,11 @@ class Column:
         if self.slowdown == THROTTLED:
             bandwidth = format_si(read_slow_links(self.trial).bandwidth, "bit/s")
             return f"{self.phrase} ({bandwidth})"
-        factors = self.trial.factors
-        if factors.get("slowdown.kind") != "heavy-tailed" or "(mean " in self.phrase:
-            return self.phrase
-        spec = SlowdownSpec(
-            "heavy-tailed",
-            factor=factors["slowdown.factor"],
-            alpha=factors["slowdown.alpha"],
+        delay = read_mean_delay(self.trial)
+        is_unnamed = delay and "%" not in self.phrase
+        return (
+            f"{self.phrase} (mean {100 * delay:.0f} %)" if is_unnamed else self.phrase
         )
-        delay = kind_of(spec).slowest(1) - 1
-        return f"{self.phrase} (mean {100 * delay:.0f} %)"
 
     @property
     def place(self) -> str:
@@ -101,11 +94,28 @@ class Column:
 
     @property
     def gain(self) -> float:
-        """The winner's speedup over the best all-reduce; 1 if there is no such lead."""
-        winner, lead = self.verdict.winner, self.verdict.lead
-        if not (winner and lead and self.verdict.beats_all_reduce):
-            return 1.0
-        return lead.speedup or speedup_bound(winner, lead.over) or 1.0
+        """The speedup of a rival that leads the best all-reduce; 1 if there is none."""
+        result = self.verdict.result
+        return (result.speedup or 1.0) if result.rival_leads else 1.0
+
+
+def read_mean_delay(trial: TrialInfo) -> float:
+    """Return the mean of heavy-tailed delays over the gradient time; 0 without them."""
+    factors = trial.factors
+    if factors.get("slowdown.kind") != "heavy-tailed":
+        return 0.0
+    factor, alpha = factors["slowdown.factor"], factors["slowdown.alpha"]
+    spec = SlowdownSpec("heavy-tailed", factor=factor, alpha=alpha)
+    return kind_of(spec).slowest(1) - 1
+
+
+def name_conditions(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
+    """Return the configurations with the `Column.phrase` of their conditions."""
+    groups = split_by_condition(configs).values()
+    names: dict[int, str] = {}
+    for column in list_columns([Verdict("", tuple(group), "") for group in groups]):
+        names |= dict.fromkeys(map(id, column.verdict.configs), column.phrase)
+    return [replace(config, condition_name=names[id(config)]) for config in configs]
 
 
 def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
@@ -154,44 +164,10 @@ def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
     return sorted(columns, key=lambda x: (order.index(x.condition), x.size))
 
 
-def list_estimates(columns: Sequence[Column]) -> list[tuple[Column, SpeedupEstimate]]:
-    """Return the estimates at the largest size, with the largest speedup first."""
-    largest = max(column.size for column in columns)
-    estimates = [
-        (column, column.verdict.estimate)
-        for column in columns
-        if column.size == largest
-        and isinstance(column.verdict.estimate, SpeedupEstimate)
-    ]
-    return sorted(estimates, key=lambda pair: -pair[1].speedup)
-
-
 def _order_added_conditions(column: Column) -> tuple[bool, float]:
     """Put the added conditions last, and their link rates in descending order."""
     is_added = column.trial.cell.addition == "condition"
     return is_added, -read_slow_links(column.trial).bandwidth if is_added else 0.0
-
-
-def describe_cells(columns: Sequence[Column]) -> dict[str, dict[str, Any]]:
-    """Return the place of each trial's configuration in the table, by trial id."""
-    cells: dict[str, dict[str, Any]] = {}
-    for column in columns:
-        verdict = column.verdict
-        standings = {id(row): "behind" for row in verdict.behind}
-        standings |= {id(row): "not decided" for row in verdict.close}
-        standings |= {id(row): "tied" for row in verdict.tied}
-        standings[id(verdict.winner)] = "winner"
-        printed = set(map(id, verdict.rows))
-        for config in verdict.configs:
-            values = {
-                "condition": column.condition or NO_SLOWDOWN,
-                "row": config.name,
-                "form": config.trial.label,
-                "standing": standings.get(id(config)),
-                PRINTED: id(config) in printed,
-            }
-            cells |= {run.trial.id: values for run in config.group.rows}
-    return cells
 
 
 def _read_rates(trial: TrialInfo, keys: Sequence[str]) -> list[tuple[str, float]]:
@@ -209,15 +185,15 @@ def choose_headline(columns: Sequence[Column]) -> Column:
     """Return the result without doubts, at the largest size, with the largest gain."""
 
     def preference(column: Column) -> tuple[bool, bool, int, float, float]:
-        verdict, close = column.verdict, column.verdict.close_lead
-        is_open = verdict.closeness is Closeness.SEEDS
-        open_gain = close.speedup if close and is_open else None
+        result = column.verdict.result
+        is_reliable = result.outcome is not Outcome.UNRELIABLE
+        speedup = max(result.speedup or 1.0, 1.0) if result.is_over_all_reduce else 1.0
         return (
-            bool(verdict.winner),
-            not verdict.doubts,
+            bool(column.verdict.winner),
+            is_reliable,
             column.size,
             column.gain,
-            open_gain or 1.0,
+            speedup,
         )
 
     return max(columns, key=preference)

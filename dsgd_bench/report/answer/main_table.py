@@ -1,23 +1,24 @@
-"""The answer's table: the conditions at the largest size, their speedups, footnotes."""
+"""The answer's tables of results and times at the largest size, with footnotes."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 from math import inf
+from typing import Any
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
-from dsgd_bench.analysis.display_names import name_groups, name_kind
-from dsgd_bench.analysis.winners import median_seconds, speedup_bound
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_groups
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer import setup, table
+from dsgd_bench.report.answer import result_lines, setup, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.overview import Note
-from dsgd_bench.report.tables.numbers import TIMES, format_number
+from dsgd_bench.report.export.metrics import PRINTED
 from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 
-ALL_REDUCE = name_kind(REFERENCE)
+PLAIN = "plain all-reduce"
 
 VARIANT_NOTE = "Our variant of the published algorithm."
 
@@ -28,51 +29,120 @@ def select_columns(columns: Sequence[Column]) -> list[Column]:
     return list(largest.values()) if len(largest) > 1 else list(columns)
 
 
-def build_main_table(columns: Sequence[Column]) -> tuple[ReportTable, list[Note]]:
-    """Return the table of `select_columns`, and its footnotes."""
+def select_rows(columns: Sequence[Column]) -> table.Rows:
+    """Return the rows of the table; a sweep has only the plain and best all-reduce."""
+    rows = table.list_rows(columns)
+    if not all("protocol" in column.trial.factors for column in columns):
+        return rows
+    rivals = {name: x for name, x in rows.items() if _is_rival(_first(x))}
+    if any(_is_form(x) for column in columns for x in column.verdict.configs):
+        plain = list(map(find_plain, columns))
+        best = list(map(_find_best, columns))
+        groups = {name_groups(config.trial) for config in best if config}
+        suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
+        rows = {PLAIN + suffix: plain} if any(plain) else {}
+        return rows | {result_lines.name_baseline(columns) + suffix: best} | rivals
+    # The control is in the full table, and causes a warning.
+    ranked = {name: x for name, x in rows.items() if not _first(x).is_control}
+    return ranked or rows
+
+
+def build_tables(
+    columns: Sequence[Column],
+) -> tuple[ReportTable, ReportTable, list[Note]]:
+    """Return the results and the times of `select_columns`, and their footnotes."""
     footnotes: list[Note] = []
 
     def add_footnote(text: str) -> str:
         footnotes.append(Note(f"({len(footnotes) + 1})", text))
         return f" {footnotes[-1].label}"
 
-    headings = [column.phrase for column in columns]
+    marks: dict[tuple[int, int], str] = {}
+    told = [
+        x
+        for x in columns
+        if _is_told(x.verdict.result.baseline) or _is_told(_find_best(x))
+    ]
+    told_mark = add_footnote(_describe_told(told, columns)) if told else ""
     is_padded = [labels.PARAMETERS_KEY in column.trial.factors for column in columns]
+    padded_mark = ""
     if any(is_padded) and not all(is_padded):
-        mark = add_footnote(setup.describe_padding(columns))
-        headings = [
-            heading + mark if padded else heading
-            for heading, padded in zip(headings, is_padded, strict=True)
+        padded_mark = add_footnote(setup.describe_padding(columns))
+    for index, column in enumerate(columns):
+        result = column.verdict.result
+        marks[index, 0] = padded_mark if is_padded[index] else ""
+        is_unmarked = not _is_told(_find_best(column))
+        if _is_told(result.baseline) and (
+            result.winner is result.baseline or is_unmarked
+        ):
+            marks[index, 1] = told_mark
+
+    rows = select_rows(columns)
+    times, cells = table.format_table(columns, rows), []
+    has_variant = any(_is_variant(x) for configs in rows.values() for x in configs)
+    variant_mark = add_footnote(VARIANT_NOTE) if has_variant else ""
+    for (name, *texts), configs in zip(times.cells, rows.values(), strict=True):
+        is_variant = all(_is_variant(config) for config in configs if config)
+        for index, config in enumerate(configs):
+            if _is_told(config) and any(columns[index] is column for column in told):
+                texts[index] += told_mark
+            if _is_variant(config) and not is_variant:
+                texts[index] += variant_mark
+        cells.append((name + variant_mark if is_variant else name, *texts))
+    results = result_lines.build_table(columns, marks)
+    return results, replace(times, cells=tuple(cells)), footnotes
+
+
+def _is_told(config: ConfigSummary | None) -> bool:
+    """Return whether a row drops the ranks that the study names as slow."""
+    return bool(config and config.trial.settings.get(DROP_STRAGGLERS))
+
+
+def _describe_told(told: Sequence[Column], columns: Sequence[Column]) -> str:
+    """Return the footnote, with the times of the form that measures the speeds."""
+    unit, unit_seconds = table.choose_unit(columns)
+    times = []
+    for column in told:
+        forms = [
+            x
+            for x in column.verdict.configs
+            if x.trial.facts and x.trial.facts.balances
         ]
+        seconds = min(
+            (median_seconds(x) for x in forms if not _is_told(x)), default=inf
+        )
+        if seconds < inf:
+            times.append(table.format_time(seconds / unit_seconds))
+    text = "Told which rank is slow. If it must measure that,"
+    if not times:
+        return f"{text} there is no time to compare."
+    exception = ", where it has a time" if len(times) < len(told) else ""
+    return f"{text} it takes {join_names(times)} {unit}{exception}."
 
-    rows, baseline = table.list_rows(columns), ALL_REDUCE
-    forms = [x for column in columns for x in column.verdict.configs if _is_form(x)]
-    if forms:
-        is_best = all(column.verdict.has_best_all_reduce for column in columns)
-        baseline = f"{'best' if is_best else 'fastest'} {ALL_REDUCE}"
-    if all("protocol" in column.trial.factors for column in columns):
-        rivals = {name: x for name, x in rows.items() if _is_rival(_first(x))}
-        if forms:
-            best = [_find_best(column, all_reduce=True) for column in columns]
-            mark = add_footnote(_describe_forms([x for x in best if x] or forms))
-            plain = list(map(find_plain, columns))
-            groups = {name_groups(x.trial) for x in best if x}
-            suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
-            mark = suffix + mark
-            rows = {f"plain {ALL_REDUCE}{suffix}": plain} if any(plain) else {}
-            rows |= {baseline + mark: best, **rivals}
-        elif rivals:  # the control is in the full table, and causes a warning
-            rows = {name: x for name, x in rows.items() if not _first(x).is_control}
 
-    times = table.format_table(columns, rows, headings)
-    cells = list(times.cells)
-    if any(_is_variant(config) for configs in rows.values() for config in configs):
-        mark = add_footnote(VARIANT_NOTE)
-        pairs = zip(cells, rows.values(), strict=True)
-        cells = [_mark_variants(texts, configs, mark) for texts, configs in pairs]
-    if any(speedups := list(map(_format_speedup, columns))):
-        cells.append((f"{table.SPEEDUP_ROW} over {baseline}", *speedups))
-    return replace(times, cells=tuple(cells)), footnotes
+def describe_cells(columns: Sequence[Column]) -> dict[str, dict[str, Any]]:
+    """Return the place of each trial's configuration in the table, by trial id."""
+    cells: dict[str, dict[str, Any]] = {}
+    rows = select_rows(columns).values() if columns else ()
+    for index, column in enumerate(columns):
+        verdict = column.verdict
+        standings = {id(row): "behind" for row in verdict.behind}
+        standings |= {id(row): "not decided" for row in verdict.close}
+        standings |= {id(row): "tied" for row in verdict.tied}
+        standings[id(verdict.winner)] = "winner"
+        printed = {id(row): row.name for own in rows if (row := own[index])}
+        plain = find_plain(column)
+        for config in verdict.configs:
+            is_namesake = list(printed.values()).count(config.name) > 1
+            values = {
+                "condition": column.condition or NO_SLOWDOWN,
+                "row": PLAIN if config is plain and is_namesake else config.name,
+                "form": config.trial.label,
+                "standing": standings.get(id(config)),
+                PRINTED: id(config) in printed,
+            }
+            cells |= {run.trial.id: values for run in config.group.rows}
+    return cells
 
 
 def _first(configs: Sequence[ConfigSummary | None]) -> ConfigSummary:
@@ -85,17 +155,6 @@ def _is_rival(config: ConfigSummary) -> bool:
 
 def _is_variant(config: ConfigSummary | None) -> bool:
     return bool(config and config.trial.facts and config.trial.facts.is_extension)
-
-
-def _mark_variants(
-    row: Sequence[str], configs: Sequence[ConfigSummary | None], mark: str
-) -> tuple[str, ...]:
-    """Mark the cells of a row that ran our variant, or its name if they all did."""
-    name, *times = row
-    if all(_is_variant(config) for config in configs if config):
-        return (name + mark, *times)
-    pairs = zip(times, configs, strict=True)
-    return (name, *(time + mark if _is_variant(x) else time for time, x in pairs))
 
 
 def _accumulates(config: ConfigSummary) -> bool:
@@ -119,49 +178,7 @@ def find_plain(column: Column) -> ConfigSummary | None:
     return next((x for x in configs if x.trial.is_reference and not _is_form(x)), None)
 
 
-def _find_best(column: Column, *, all_reduce: bool) -> ConfigSummary | None:
-    """Return a column's first all-reduce or first rival, preferably a ranked one."""
-    rows = [
-        row
-        for row in column.verdict.rows
-        if not row.is_control and row.trial.is_all_reduce == all_reduce
-    ]
+def _find_best(column: Column) -> ConfigSummary | None:
+    """Return a column's fastest all-reduce, preferably a ranked one."""
+    rows = [row for row in column.verdict.rows if row.trial.is_all_reduce]
     return max(rows, key=lambda row: row.can_win, default=None)
-
-
-def _describe_forms(best: Sequence[ConfigSummary]) -> str:
-    """Return the changes that all-reduce's fastest forms have."""
-    facts = [(x.trial.facts, x.trial.settings) for x in best if x.trial.facts]
-    drops = [bool(y.get(DROP_STRAGGLERS)) for x, y in facts if x.balances]
-    changes = {
-        "balance the load": False in drops,
-        "drop a slow rank": True in drops,
-        "accumulate": any(map(_accumulates, best)),
-        "overlap": any(x.overlapped_form_of or y.get("buckets") for x, y in facts),
-        "send 16 bits": any(map(_has_sixteen_bits, best)),
-    }
-    used = [change for change, is_used in changes.items() if is_used]
-    if not used:
-        return "No other form of all-reduce was faster than the plain one."
-    return f"It may {join_names(used, 'or')}, if faster."
-
-
-def _format_speedup(column: Column) -> str:
-    """Return the ratio of a column's best all-reduce to its best other row."""
-    baseline = _find_best(column, all_reduce=True)
-    rival = _find_best(column, all_reduce=False)
-    if not (column.verdict.winner and baseline and rival):
-        return ""
-    if not (baseline.can_win and rival.can_win):
-        return ""
-    seconds, rival_seconds = median_seconds(baseline), median_seconds(rival)
-    if max(seconds, rival_seconds) < inf and rival_seconds > 0.0:
-        return _format_ratio(seconds / rival_seconds)
-    if bound := speedup_bound(rival, baseline):
-        return f"{table.BOUND_MARK} {_format_ratio(bound)}"
-    bound = speedup_bound(baseline, rival)
-    return f"< {_format_ratio(1 / bound)}" if bound else ""
-
-
-def _format_ratio(ratio: float) -> str:
-    return (f"{ratio:.2f}" if 0.1 <= ratio < 1 else format_number(ratio)) + TIMES

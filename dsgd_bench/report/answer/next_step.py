@@ -5,13 +5,12 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
-from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
-from dsgd_bench.analysis.leader import count_required_runs
-from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
+from dsgd_bench.analysis.confirmation import NEW_SEEDS
+from dsgd_bench.analysis.decision.result import Remedy
 from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
+from dsgd_bench.report.answer.main_table import select_columns
 from dsgd_bench.report.answer.verdict import describe_interruption
 
 TARGET_MARGIN = 1.05
@@ -47,7 +46,7 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return _advise_on_misses(missed)
     if not (headline.verdict.behind or len(headline.verdict.leaders) > 1):
         return ""
-    repeats = _advise_on_significance(headline, columns)
+    repeats = _advise_on_significance(select_columns(columns))
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
     if headline.trial.target and untuned and not is_confirmed_first:
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
@@ -94,51 +93,19 @@ def _advise_on_tuning(columns: Sequence[Column]) -> str:
     )
 
 
-def _advise_on_significance(headline: Column, columns: Sequence[Column]) -> str:
-    """Advise a confirmation, and more repeats only where that cannot decide."""
-    largest = max(column.size for column in columns)
-    for column in columns:
-        verdict, estimate = column.verdict, column.verdict.estimate
-        is_decided = verdict.lead and verdict.lead.significant
-        if column.size < largest or is_decided or verdict.doubts:
-            continue
-        if isinstance(estimate, SpeedupEstimate):
-            continue
-        if estimate and estimate.is_deferred:
-            return (
-                "To decide the speedups by simulated seeds, repeat the report outside"
-                " the job, with dsgd-bench report --estimate"
-            )
-        pair = choose_pair(verdict.configs, verdict.confirmations)
-        if pair and len(pair.leader.compared.rows) <= NEW_SEEDS:
-            if estimate is None:
-                return CONFIRM_ADVICE
-            where = f" with {column.phrase}" if column.phrase else ""
-            return (
-                f"Simulated seeds cannot decide the speedup{where}, because"
-                f" {estimate.reason}. {CONFIRM_ADVICE}"
-            )
-    has_baseline = any(row.trial.is_all_reduce for row in headline.verdict.rows)
-    if has_baseline and "protocol" in headline.trial.factors:
+def _advise_on_significance(columns: Sequence[Column]) -> str:
+    """Return the command for the remedies that the lines of results name."""
+    results = [column.verdict.result for column in columns]
+    remedies = {result.remedy for result in results}
+    if Remedy.CONFIRM in remedies:
+        return CONFIRM_ADVICE
+    if Remedy.ESTIMATE in remedies:
+        return (
+            "To decide the speedups by simulated seeds, repeat the report outside"
+            " any job, with dsgd-bench report --estimate"
+        )
+    repeats = max(result.repeats for result in results)
+    has_baseline = any(result.is_over_all_reduce for result in results)
+    if not repeats or (has_baseline and "protocol" in columns[0].trial.factors):
         return ""  # repeats of a whole sweep cost far more than they can decide
-    lead, leaders = headline.verdict.lead, headline.verdict.leaders
-    is_settled = (
-        lead.significant if lead else any(x.trial.is_all_reduce for x in leaders)
-    )
-    return "" if is_settled else _advise_on_repeats(headline, columns)
-
-
-def _advise_on_repeats(headline: Column, columns: Sequence[Column]) -> str:
-    """Return the number of runs at which the test can next decide an open lead."""
-    runs = min(len(row.group.rows) for row in headline.verdict.rows if row.can_win)
-    if headline.verdict.has_confirmation:  # too late for all pairs to agree
-        runs = max(runs + NEW_SEEDS, min(LOOK_SHARES))
-    required = max(count_required_runs(column.verdict.configs) for column in columns)
-    if runs >= required:
-        lead = headline.verdict.lead
-        is_open = lead and not (lead.significant or headline.verdict.doubts)
-        later = [count for count in LOOK_SHARES if count > runs]
-        if not (is_open and later):
-            return ""
-        required = later[0]
-    return f"To test for significance, run again with --set=study.repeats={required}"
+    return f"To test for significance, run again with --set=study.repeats={repeats}"

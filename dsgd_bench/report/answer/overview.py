@@ -27,7 +27,8 @@ class Overview:
     ----------
     lead, answer_tables, notes
         The answer in plain words. A short report adds only the caveats to it. With
-        `has_grid`, the order is `setup`, the table, `lead` and the notes.
+        `has_grid`, the order is `setup`, the tables and the notes, and `lead` has
+        the first table in sentences.
     tables : tuple of TableSection
         The table of a grid with all its rows and sizes, and an empty title.
     sentences : tuple of str
@@ -47,11 +48,13 @@ class Overview:
     brief_notes : int or None
         The number of `notes` that the short report shows; None for all.
     has_grid : bool
-        Whether `answer_tables` is the table of algorithms and conditions.
+        Whether `answer_tables` are the results and the times of the conditions.
     setup : tuple of Note
         What was trained, and on which machine.
     full_table : ReportTable or None
         The table in `tables`, if it has times that the answer leaves out.
+    result_trials : tuple of str
+        The id of the trial to which each line of results links.
     """
 
     lead: str = ""
@@ -70,3 +73,4 @@ class Overview:
     has_grid: bool = False
     setup: tuple[Note, ...] = ()
     full_table: ReportTable | None = None
+    result_trials: tuple[str, ...] = ()

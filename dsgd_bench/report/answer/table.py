@@ -5,31 +5,24 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 from math import inf
-from statistics import median
 
-from dsgd_bench.analysis.aggregation import censored_time_to_target
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
+from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
-from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer.grid import MISSED, REACHED, Column, describe_outcome
+from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
 from dsgd_bench.report.tables.numbers import (
-    MISSING,
-    TIMES,
     choose_time_unit,
     format_number,
 )
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
-FASTEST_MARK, DOUBT_MARK, BOUND_MARK = "*", "?", ">"
+NOT_RUN = "not run"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
-
-SPEEDUP_ROW = "speedup of best rival"
-"""Start of the name of the last row in the answer's table."""
 
 MAX_HEADING_LINES = 3
 
@@ -55,83 +48,50 @@ def list_rows(grid: Sequence[Column]) -> Rows:
     return rows
 
 
-def build_table(grid: Sequence[Column]) -> ReportTable:
-    """Return the table of all rows, conditions and sizes."""
-    return format_table(grid, list_rows(grid), [column.condition for column in grid])
-
-
-def format_table(
-    grid: Sequence[Column], rows: Rows, headings: Sequence[str]
-) -> ReportTable:
-    """Return the times; a column has a size as its name, and a heading as its unit."""
+def choose_unit(grid: Sequence[Column]) -> tuple[str, float]:
+    """Return the unit of a table's times, and its seconds."""
     shortest = min(median_seconds(x) for column in grid for x in column.verdict.rows)
-    unit, unit_seconds = choose_time_unit(shortest if shortest < inf else 0.0)
+    return choose_time_unit(shortest if shortest < inf else 0.0)
+
+
+def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
+    """Return the times; a column has a size as its name, and a heading as its unit."""
+    unit, unit_seconds = choose_unit(grid)
     measures = dict.fromkeys(x.verdict.measure.removeprefix("time ") for x in grid)
     title = f"{UNIT_NAMES.get(unit, unit)} {' or '.join(measures)}"
+    if any(x.verdict.result.basis is not Basis.RUNS for x in grid):
+        runs = {len(x.compared.rows) for own in rows.values() for x in own if x}
+        title += ", in one run" if runs == {1} else ", in the runs"
 
     columns = [ReportColumn(f"{grid[0].unit}s", title, str, left=True)]
-    for column, heading in zip(grid, headings, strict=True):
-        columns.append(ReportColumn(str(column.size), heading, str))
+    columns += [ReportColumn(str(column.size), column.phrase, str) for column in grid]
     cells = []
     for name, configs in rows.items():
-        times = [
-            _format_cell(config, column, unit_seconds) if config else MISSING
-            for config, column in zip(configs, grid, strict=True)
-        ]
-        cells.append((name, *times))
+        cells.append((name, *(format_cell(config, unit_seconds) for config in configs)))
     return ReportTable(tuple(columns), tuple(cells))
 
 
-def explain_marks(table: ReportTable, grid: Sequence[Column]) -> str:
-    """Return the legend of the marks that the table uses."""
-    cells = {cell for row in table.cells for cell in row[1:]}
-    marks = []
-    if any(FASTEST_MARK in cell for cell in cells):
-        marks.append(f"{FASTEST_MARK} {_describe_leaders(grid)}")
-    if any(DOUBT_MARK in cell for cell in cells):
-        leaders = _describe_leaders([x for x in grid if x.verdict.doubts])
-        marks.append(f"{DOUBT_MARK} {leaders}, but do not rely on this column")
-    if any(cell.startswith(BOUND_MARK) for cell in cells):
-        marks.append(f"{BOUND_MARK} budget ended")
-    if any(cell.startswith("(") for cell in cells):
-        marks.append("( ) not ranked")
-    if MISSING in cells:
-        marks.append(f"{MISSING} not run")
-    return "; ".join(marks)
-
-
-def _format_cell(config: ConfigSummary, column: Column, unit_seconds: float) -> str:
-    outcome = describe_outcome(config)
-    if outcome == MISSED and (bound := _find_lower_bound(config)) < inf:
-        return f"{BOUND_MARK} {_format_time(bound / unit_seconds)}"
-    if outcome != REACHED:
+def format_cell(config: ConfigSummary | None, unit_seconds: float) -> str:
+    """Return a row's time, or the reason why it has none."""
+    outcome = describe_outcome(config) if config else NOT_RUN
+    if config is None or outcome != REACHED:
         return outcome
-    time = _format_time(median_seconds(config) / unit_seconds)
-    if config.unfinished_phase or config.is_unstable:
-        return f"({time})"
-    if not any(config is leader for leader in column.verdict.leaders):
-        return time
-    return time + (DOUBT_MARK if column.verdict.doubts else FASTEST_MARK)
+    time = format_time(median_seconds(config) / unit_seconds)
+    return (
+        f"{time} (unranked)" if config.unfinished_phase or config.is_unstable else time
+    )
 
 
-def _format_time(value: float) -> str:
+def format_time(value: float) -> str:
+    """Return a time near 1 with two decimals, and any other with three digits."""
     return f"{value:.2f}" if 0.3 <= value < 1 else format_number(value)
-
-
-def _find_lower_bound(config: ConfigSummary) -> float:
-    """Return the median time, with a missed run counted up to its end."""
-    times = filter(None, map(censored_time_to_target, config.compared.rows))
-    return median([time.seconds for time in times] or [inf])
 
 
 def render_text(table: ReportTable, width: int) -> list[str]:
     """Return the lines of the table, in as many blocks of columns as `width` needs."""
-    table, indices = _wrap_speedup_row(table), range(1, len(table.columns))
+    indices = range(1, len(table.columns))
     if len({column.name for column in table.columns[1:]}) == 1:
-        short = [
-            replace(x, unit=x.unit.replace(" times", TIMES)) for x in table.columns
-        ]
-        lines = _render_block(replace(table, columns=tuple(short)), indices, width, 2)
+        lines = _render_block(table, indices, width, 2)
         if max(map(len, lines)) <= width:
             return ["", *lines]
     if not _fits(table, indices, width):
@@ -149,25 +109,9 @@ def render_text(table: ReportTable, width: int) -> list[str]:
     return lines
 
 
-def _wrap_speedup_row(table: ReportTable) -> ReportTable:
-    """Return the table with the name of its speedups on two lines."""
-    *rows, (name, *speedups) = table.cells
-    if not name.startswith(SPEEDUP_ROW):
-        return table
-    first = (SPEEDUP_ROW, *[""] * len(speedups))
-    second = (name.removeprefix(SPEEDUP_ROW).lstrip(), *speedups)
-    return replace(table, cells=(*rows, first, second))
-
-
 def _abbreviate(table: ReportTable) -> ReportTable:
-    """Return the table with short headings, and all-reduce's variants indented."""
-    columns = []
-    for column in table.columns:
-        heading = column.unit.replace(" times", TIMES).replace("one rank", "1 rank")
-        columns.append(replace(column, unit=heading))
-    cells, baseline = [], name_kind(REFERENCE)
-    for name, *times in table.cells:
-        cells.append((name, *(x.replace(f"{BOUND_MARK} ", BOUND_MARK) for x in times)))
+    """Return the table with all-reduce's variants indented."""
+    cells, baseline = list(table.cells), name_kind(REFERENCE)
     for index, (name, *times) in enumerate(cells[1:], 1):
         if cells[0][0] != baseline or baseline not in name:
             break
@@ -175,7 +119,7 @@ def _abbreviate(table: ReportTable) -> ReportTable:
             name.replace(baseline, "").replace("without the", "w/o").split()
         )
         cells[index] = (f"  {variant}", *times)
-    return ReportTable(tuple(columns), tuple(cells))
+    return replace(table, cells=tuple(cells))
 
 
 def _fits(table: ReportTable, indices: Sequence[int], width: int) -> bool:
@@ -226,21 +170,13 @@ def _render_panel(
 ) -> list[str]:
     """Return a condition's columns below their heading, in lines of one length."""
     widths = {index: max(len(row[index]) for row in rows) for index in indices}
-    body = [" ".join(row[i].ljust(widths[i]) for i in indices) for row in rows]
+    body = [GAP.join(row[i].ljust(widths[i]) for i in indices) for row in rows]
     longest_word = max(map(len, heading.split()), default=1)
+    if indices[0] == 0:  # the table's title breaks only at a comma
+        longest_word = len(heading.partition(", ")[0]) + heading.count(",")
     span = max(len(body[0]), min(longest_word, max_width))
     while len(textwrap.wrap(heading, span)) > heading_lines and span < max_width:
         span += 1
     headings = textwrap.wrap(heading, span)
-    # The marks leave most cells a second space before the next condition.
-    span = max(len(body[0]) + 1, max(map(len, headings), default=0) + len(GAP))
+    span = max(map(len, (body[0], *headings))) + len(GAP)
     return [line.ljust(span) for line in (*headings, *body)]
-
-
-def _describe_leaders(grid: Sequence[Column]) -> str:
-    meanings = ["fastest"]
-    if any(column.verdict.tied for column in grid):
-        meanings.append("tied")
-    if any(column.verdict.close for column in grid):
-        meanings.append("too close to decide")
-    return join_names(meanings, "or")

@@ -55,7 +55,7 @@ def find_cause(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
     epoch = _ratio(loser.compared.median(per_epoch), winner.compared.median(per_epoch))
     goodput = _ratio(*(c.group.goodput_shares.get(GOODPUT) for c in (winner, loser)))
     causes = [
-        (epoch / goodput, _find_costliest_category(winner, loser)),
+        (epoch / goodput, find_costliest_category(winner, loser)),
         (goodput, _find_failure_loss(winner, loser)),
     ]
     needed = winner.compared.median(_epochs_to_target)
@@ -80,14 +80,6 @@ def find_cause(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
     return cause if factor >= MIN_RATIO else None
 
 
-def find_time_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
-    """Return the main cause of a lower throughput; None if none stands out."""
-    cause = find_cause(winner, loser)
-    if cause and cause.template.endswith(MORE_SAMPLES):
-        return _find_costliest_category(winner, loser)
-    return cause
-
-
 def _find_failure_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
     """Return the costs of failures that take a larger share of `loser`'s time."""
     own, other = loser.group.goodput_shares, winner.group.goodput_shares
@@ -99,7 +91,7 @@ def _find_failure_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | N
     return Cause(template, format_percent(own[GOODPUT]))
 
 
-def _find_costliest_category(
+def find_costliest_category(
     winner: ConfigSummary, loser: ConfigSummary
 ) -> Cause | None:
     """Return the time category in which `loser` loses most seconds per epoch."""

@@ -432,7 +432,7 @@ COLUMN_DESCRIPTIONS = {
     "standing": "`winner`, `tied` or `behind` in the verdict, or `not decided` if a "
     "study's row is too close to the winner; empty if the configuration is not ranked, "
     "or there is no winner.",
-    PRINTED: "Whether a study's table shows this configuration, in the cell of its "
+    PRINTED: "Whether the answer's table shows this configuration, in the cell of its "
     "`row`, `condition` and `ranks`. That time is `sustained_time_to_target`.",
     "gpu_path": "Path of the vectors between GPUs in the standard benchmark: `nccl`, "
     "`gpu-aware`, `ipc`, or `staged` through host memory.",

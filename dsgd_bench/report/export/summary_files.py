@@ -47,14 +47,15 @@ from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
-JSON_SCHEMA_VERSION = 9
+JSON_SCHEMA_VERSION = 10
 """From version 2 on, a configuration names the crossing by which it is compared.
 Version 3 adds the standard benchmark's figures, whose `winners` no longer go by
 throughput, and its roll-back lets spares fail. In version 4 they go by the best
 accumulation, and the benchmark's `shares` omit the steps that its throughput omits.
 Version 5 adds `diagnoses`. From 7 on, `winners` and `warnings` omit `left_out`.
 From 8 on, losses and times to target may be those of a running average.
-From 9 on, the points of every study have `condition`, `row`, `form` and `standing`."""
+From 9 on, the points of every study have `condition`, `row`, `form` and `standing`.
+From 10 on, `winners` have the `result` that the answer states."""
 JSON_VERDICTS = {
     INCONCLUSIVE: "cannot be told with so few runs",
     NOT_CHECKED: "cannot be decided here",
@@ -112,7 +113,7 @@ def _markdown_opening(study: StudyReport) -> list[str]:
         parts = [
             f"## {safe(study.name)}",
             *map(_markdown_note, overview.setup),
-            *([*tables, lead] if overview.has_grid else [lead, *tables]),
+            *(tables if overview.has_grid else [lead, *tables]),
             *map(_markdown_note, overview.notes),
             renderers.render_markdown(full_table) if full_table else "",
             safe(study.heading),

@@ -48,9 +48,9 @@ def plot_blocked_time(configs: Configs) -> Figure:
     size = (4.6 * columns + 1.0, (stripe * max_stripes + 0.5) * rows + 0.9)
     figure = Figure(figsize=size, layout="constrained")
     grid = figure.subplots(rows, columns, squeeze=False)
-    for axes, (slowdown, panel_configs) in zip(grid.flat, panels.items(), strict=False):
+    for axes, panel_configs in zip(grid.flat, panels.values(), strict=False):
         _plot_stripes(axes, panel_configs)
-        axes.set_title("no slowdown" if slowdown == "none" else slowdown)
+        axes.set_title(panel_configs[0].slowdown_name)
     for axes in list(grid.flat)[len(panels) :]:
         axes.set_visible(False)
     figure.supxlabel("time [s]", fontsize="medium")

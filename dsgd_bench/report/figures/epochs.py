@@ -49,7 +49,7 @@ def plot_epochs(configs: Configs) -> Figure:
         shown = [c for c in configs if c.group.first.trial.slowdown == slowdown]
         lines |= _plot_runs(axes, shown, styles)
         axes.set(xlabel="epoch", xlim=(0.0, None))
-        axes.set_title("no slowdown" if slowdown == "none" else slowdown)
+        axes.set_title(shown[0].slowdown_name)
         axes.xaxis.set_major_locator(MaxNLocator(steps=[1, 2, 5, 10]))
     for axes in list(grid.flat)[len(panels) :]:
         axes.set_visible(False)

@@ -60,7 +60,7 @@ def plot_failures(verdicts: Sequence[Verdict]) -> Figure:
     entries: dict[str, Artist] = {}
     for (bars, timeline), verdict in zip(grid, verdicts, strict=True):
         _plot_times(bars, _shown(verdict))
-        bars.set(title=verdict.condition, xlabel=f"{verdict.measure} [s]")
+        bars.set(title=verdict.place, xlabel=f"{verdict.measure} [s]")
         _plot_timeline(timeline, _shown(verdict))
         handles, names = bars.get_legend_handles_labels()
         entries |= dict(zip(names, handles, strict=True))

@@ -145,10 +145,8 @@ def _caption(configs: Configs) -> str:
 
 def _panel_title(config: ConfigSummary, inches: float) -> str:
     """Return the case and slowdown of a panel, wrapped to its width."""
-    slowdown = config.group.first.trial.slowdown
-    parts = (config.case, "no slowdown" if slowdown == "none" else slowdown)
     width = int(TITLE_CHARACTERS_PER_INCH * inches)
-    return textwrap.fill(", ".join(filter(None, parts)), width, max_lines=3)
+    return textwrap.fill(config.place, width, max_lines=3)
 
 
 def _add_legend(figure: Figure, styles: style.SeriesStyles, controls: set[str]) -> None:

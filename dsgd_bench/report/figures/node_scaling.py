@@ -63,7 +63,7 @@ def plot_sweeps(sweeps: Sequence[SizeSweep]) -> Figure:
     figure = Figure(figsize=size, layout="constrained")
     grid = figure.subplots(len(sweeps), len(quantities), squeeze=False)
     for panels, sweep in zip(grid, sweeps, strict=True):
-        panels[0].set_title(sweep.condition, wrap=True, pad=10)
+        panels[0].set_title(sweep.name, wrap=True, pad=10)
         for axes, quantity in zip(panels, quantities, strict=True):
             _plot_panel(axes, sweep, quantity, styles)
     lines = {str(line.get_label()): line for axes in grid.flat for line in axes.lines}

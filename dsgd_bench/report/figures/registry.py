@@ -196,6 +196,11 @@ def plan_figures(studies: Sequence[StudyReport], folder: Path) -> Iterator[Figur
     styles |= style.assign_styles(
         rows + [c.algorithm for c in configs if not c.is_control]
     )
+    colors: dict[str, str] = {}
+    for config in (x for x in configs if x.display_name):  # its forms share a color
+        own = styles[config.algorithm]
+        color = colors.setdefault(config.display_name, own.color)
+        styles[config.algorithm] = own._replace(color=color)
     has_benchmark = any(isinstance(study, BenchmarkReport) for study in studies)
     for plan in with_unique_paths(_plans(studies, folder)):
         for_phone, records = plan.draw_for_phone, plan.records

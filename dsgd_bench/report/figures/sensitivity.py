@@ -215,7 +215,7 @@ def records(rows: Sequence[SearchRow]) -> Iterator[Record]:
         for name, lr, seconds in _points(row.record):
             yield {
                 FieldHeading("algorithm"): row.algorithm,
-                FieldHeading("condition"): row.condition,
+                FieldHeading("condition"): row.label or row.condition,
                 FieldHeading("point"): name,
                 FieldHeading("lr", "1"): lr,
                 FieldHeading("time_to_target", "s"): seconds,

@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from itertools import product
 from typing import Any, Literal, NamedTuple
 
 CATEGORY_COLORS = {
@@ -173,14 +174,15 @@ def assign_styles(labels: Sequence[str]) -> SeriesStyles:
     """Assign a style to each algorithm label, in order of appearance.
 
     Labels keep their `shared_styles`. A core algorithm has its own color in all
-    studies, and its forms differ in marker and line style for as long as those last.
+    studies, and its forms differ in marker and line style.
     """
     styles = dict(_SHARED_STYLES.get({}))
     for label in (label for label in labels if label not in styles):
         choices = list(_list_styles(OTHER_COLORS))
         if (match := CORE_LABEL.match(label)) and match.lastindex:
             color = SERIES_COLORS[match.lastindex - 1]
-            choices[:0] = (x for x in _list_styles(SERIES_COLORS) if x.color == color)
+            choices = [x for x in _list_styles(SERIES_COLORS) if x.color == color]
+            choices += [SeriesStyle(color, *x) for x in product(MARKERS, LINE_STYLES)]
         styles[label] = min(choices, key=list(styles.values()).count)
     return {label: styles[label] for label in labels}
 

@@ -9,6 +9,7 @@ from matplotlib.collections import PolyCollection
 from matplotlib.figure import Figure
 
 from dsgd_bench.analysis.display_names import name_label
+from dsgd_bench.analysis.metrics.run_record import span_fractions
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import style
@@ -94,7 +95,7 @@ def _bar_positions(configs: Configs) -> tuple[list[float], list[tuple[float, str
         slowdown = config.group.first.trial.slowdown
         if slowdown != last:
             height += 0.35 if headings else 0.0
-            headings.append((height, slowdown if slowdown != "none" else "no slowdown"))
+            headings.append((height, config.slowdown_name))
             height, last = height + 0.85, slowdown
         positions.append(height)
         height += 1.0
@@ -124,23 +125,24 @@ def _plot_load_balance(
 
 
 def records(configs: Configs) -> Iterator[Record]:
-    """Yield each rank's step count per run, with its configuration's time breakdown."""
+    """Yield each rank's step count and time breakdown in each run."""
     shown = [(c, shares) for c in configs if (shares := time_fractions(c.group))]
     present = dict.fromkeys(category for _, shares in shown for category in shares)
     # The newest category goes last, so that it shifts no released column.
     categories = sorted(present, key=lambda category: category == "loading")
-    return (
-        {
-            **identity_fields(config),
-            FieldHeading("repeat"): run.trial.repeat,
-            FieldHeading("rank"): rank,
-            FieldHeading("steps", "count"): steps,
-            **{FieldHeading(name, "1"): shares.get(name, 0.0) for name in categories},
-        }
-        for config, shares in shown
-        for run in config.group.rows
-        for rank, steps in enumerate(run.times.steps_per_rank)
-    )
+    for config, _ in shown:
+        for run in config.group.rows:
+            spans = run.times.seconds_per_rank.items()
+            for rank, steps in enumerate(run.times.steps_per_rank):
+                own = span_fractions({name: x[rank] for name, x in spans})
+                own["other"] = own.get("other", 0.0) + own.get("snapshot", 0.0)
+                yield {
+                    **identity_fields(config),
+                    FieldHeading("repeat"): run.trial.repeat,
+                    FieldHeading("rank"): rank,
+                    FieldHeading("steps", "count"): steps,
+                    **{FieldHeading(x, "1"): own.get(x, 0.0) for x in categories},
+                }
 
 
 FIGURE = FigureKind("time", CAPTION, plot_time_breakdown, records, identity, has_data)

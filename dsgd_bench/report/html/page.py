@@ -4,6 +4,7 @@ The markup is in ``templates/``.
 """
 
 import base64
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -88,6 +89,7 @@ def render_summary(studies: Sequence[StudyReport]) -> str:
         studies=[study.for_readers for study in studies],
         html=renderers.render_html,
         warning_texts=_warning_texts,
+        lead_figures=defaultdict(list),
     )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
@@ -22,7 +23,7 @@ class RankedRow:
     condition : str
         Label of its case and slowdown; may be empty.
     badge : str
-        "fastest", "tied", "close", "control", or empty.
+        "winner", "fastest", "tied", "close", "control", or empty.
     starts_block : bool
         Whether it is the first row of its condition.
     """
@@ -109,14 +110,17 @@ def _ranked_rows(study: StudyReport) -> Iterator[RankedRow]:
     for verdict in study.verdicts:
         for position, config in enumerate(verdict.configs):
             badge = _badge(config, verdict)
-            yield RankedRow(
-                indices[id(config)], verdict.condition, badge, position == 0
-            )
+            yield RankedRow(indices[id(config)], verdict.place, badge, position == 0)
 
 
 def _badge(config: ConfigSummary, verdict: Verdict) -> str:
     if config.is_control:
         return "control"
+    result = verdict.result
+    if result.basis is Basis.SIMULATED_SEEDS:  # one run may have another order
+        if result.winner:
+            return "winner" if config is result.winner else ""
+        return "close" if config is result.rival or config is result.baseline else ""
     leads = any(config is leader for leader in (verdict.winner, *verdict.tied))
     if any(config is row for row in verdict.close):
         return "close"

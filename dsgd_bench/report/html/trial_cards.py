@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import legacy_runs
+from dsgd_bench.analysis import labels, legacy_runs
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import to_toml
@@ -48,7 +48,7 @@ class TrialCard:
     id, name, outcome : str
         The trial id, a readable label, and a description of how the trial ended.
     settings : str
-        The trial's settings, formatted as a study file.
+        The settings of a trial that no command can repeat from its trace; else empty.
     commands : str
         Commands that rerun the trial and export its timeline; empty without a trace.
     until : str
@@ -92,6 +92,8 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
             slowdown = "" if run.trial.slowdown == "none" else run.trial.slowdown
             repeat = f"repeat {run.trial.repeat}"
             name_parts = (config.algorithm, config.case, slowdown, repeat)
+            if config.condition_name:
+                name_parts = (config.algorithm, config.place, "", repeat)
             outcome = ": ".join(filter(None, (run.status, run.reason)))
             if run.reached:
                 seconds = format_number(run.target.seconds)
@@ -101,7 +103,7 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
                 id=trial_id,
                 name=", ".join(filter(None, name_parts)),
                 outcome=legacy_runs.mark_if_legacy(outcome, [run]),
-                settings=_format_settings(study, run),
+                settings="" if trace and not run.loop else _format_settings(study, run),
                 commands=_reproduction_commands(run, trace) if trace else "",
                 until=format_number(blocked.until) if has_steps else "",
                 blocked=heat_map.to_data_uri(blocked.shares) if has_steps else "",
@@ -116,9 +118,11 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
 
 
 def _format_settings(study: StudyReport, run: RunMetrics) -> str:
-    factors = run.trial.factors
+    factors = dict(run.trial.factors)
     if study.is_user_loop:  # no study file describes such a run
         return "\n".join(f"{key} = {value}" for key, value in factors.items())
+    for key in "protocol", labels.CONDITION_KEY:  # they are not keys of a study
+        factors.pop(key, None)
     return to_toml.format_study({**factors, "seed": run.trial.seed})
 
 

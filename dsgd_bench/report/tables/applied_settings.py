@@ -22,7 +22,7 @@ class _Cell(NamedTuple):
 def build_table(study: "StudyReport") -> ReportTable | None:
     """Return one line per cell; None if the study leaves no setting open."""
     cells = [
-        _Cell(config.algorithm, verdict.condition, config.trial.applied)
+        _Cell(config.algorithm, verdict.place, config.trial.applied)
         for verdict in study.verdicts
         for config in verdict.configs
         if config.trial.applied

@@ -37,7 +37,7 @@ class _Row(NamedTuple):
 def build_section(verdicts: Sequence[Verdict]) -> TableSection | None:
     """Return one row per configuration with failures; None if there is none."""
     rows = [
-        _Row(verdict.condition, config)
+        _Row(verdict.place, config)
         for verdict in verdicts
         for config in verdict.configs
         if config.group.goodput_shares and not config.is_control

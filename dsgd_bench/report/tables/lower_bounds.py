@@ -47,7 +47,7 @@ def condition_label(config: ConfigSummary) -> str:
         f"t = {format_number(1e3 * _compute_seconds(config))} ms",
     ]
     return ", ".join(
-        parts if run.trial.slowdown == "none" else [*parts, run.trial.slowdown]
+        parts if run.trial.slowdown == "none" else [*parts, config.slowdown_name]
     )
 
 

@@ -312,7 +312,10 @@ def _label_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
     columns = [
         ReportColumn("algorithm", "", lambda config: config.algorithm, left=True),
         ReportColumn(
-            "slowdown", "", lambda config: config.group.first.trial.slowdown, left=True
+            "slowdown",
+            "",
+            lambda config: config.condition_name or config.trial.slowdown,
+            left=True,
         ),
     ]
     if any(config.case for config in configs):

@@ -44,7 +44,7 @@ COLUMNS = (
 def build_table(study: StudyReport) -> ReportTable | None:
     """Return one line per algorithm and condition; None if the study has no sweep."""
     rows = [
-        _Row(verdict.condition, best)
+        _Row(verdict.place, best)
         for verdict in study.verdicts
         for best in compare_best(verdict.configs)
     ]

@@ -50,7 +50,7 @@ def build_section(configs: Sequence[ConfigSummary]) -> TableSection | None:
             rates = (
                 _cell(by_size, n) if u == sweep.unit else MISSING for n, u in sizes
             )
-            cells.append((*[sweep.condition] * labeled, name, *rates))
+            cells.append((*[sweep.name] * labeled, name, *rates))
     starts = [i for i in range(1, len(cells)) if cells[i][0] != cells[i - 1][0]]
     table = ReportTable(tuple(columns), tuple(cells), tuple(starts * labeled))
     marked = any(config.unfinished_phase for s in sweeps for _, config in s.points)

@@ -23,6 +23,8 @@ class SearchRow(NamedTuple):
     algorithm: str
     condition: str
     record: SearchRecord
+    label: str = ""
+    """The condition as programs find it in a figure's CSV file."""
 
 
 def _seconds(row: SearchRow, seconds: float | None) -> str:
@@ -77,7 +79,7 @@ def tuning_table(
 def search_rows(study: "StudyReport") -> list[SearchRow]:
     """Return the searches behind a study, by condition and fastest algorithm first."""
     return [
-        SearchRow(config.algorithm, verdict.condition, record)
+        SearchRow(config.algorithm, verdict.place, record, verdict.condition)
         for verdict in study.verdicts
         for config in verdict.configs
         if (record := config.group.tuning) and not record.is_from_other_slowdown

@@ -66,13 +66,15 @@ function reveal(target) {
     field.value = "";
     field.dispatchEvent(new Event("input"));
   }
-  const all = target.closest("details"), trials = target.querySelectorAll("details");
-  if (all) all.open = true;
+  for (let part = target; part; part = part.parentElement) {
+    if (part.matches("details")) part.open = true;
+  }
+  const trials = target.querySelectorAll("details");
   if (trials.length === 1) trials[0].open = true;
 }
 
 for (const link of document.querySelectorAll("a")) {
-  link.addEventListener("click", () => reveal(document.querySelector(link.hash)));
+  link.addEventListener("click", () => reveal(document.getElementById(link.hash.slice(1))));
 }
 
 for (const text of document.querySelectorAll("pre")) {

@@ -24,7 +24,7 @@ MIN_GROWTH, MAX_GROWTH = 1.07, 1.7
 
 @dataclass
 class Curve:
-    """The evaluations of one run's average model.
+    """The evaluations of one run's average model, or of its servers' model.
 
     Attributes
     ----------
@@ -134,8 +134,11 @@ class CurveRecorder(LiveEvaluation):
         due = np.flatnonzero((self._next <= epochs) | is_fixed)
         if not due.size:
             return
-        models = self._latest.models[: self._workers]
-        means = models.reshape(self._workers, len(self._curves), -1)[:, due].mean(0)
+        models = self._latest.models
+        models = models.reshape(len(models), len(self._curves), -1)[:, due]
+        means = models[: self._workers].mean(0)
+        if rounds and self._settings.servers:  # each server holds a part of the model
+            means = models[self._workers :].sum(0)
         if rounds:
             results = self._inner.evaluate(list(means), measure.sample)
         else:  # runs with the same seed start from the same model

@@ -46,13 +46,19 @@ EVALUATIONS = 10
 STACK_VECTORS = 5
 """Vectors of a rank beyond its algorithm's, for the evaluation and for messages."""
 
+OUTER_OPTIMIZERS = ("async-localsgd", "diloco", "noloco")
+"""Algorithms whose crossing the few evaluations of a stack cannot find."""
+
 
 class OutOfTime(Exception):  # noqa: N818 (it reports no fault)
     """The simulation has passed its deadline."""
 
 
 def find_obstacle(trial: Trial) -> str:
-    """Return why a trial's seeds cannot be stacked, or ``""``; this loads no code."""
+    """Return why a trial's seeds cannot be stacked, or ``""``; this loads no code.
+
+    The text may have a field for the name of the trial's row.
+    """
     if trial.problem.kind not in search_runs.SMALL_PROBLEMS or (
         trial.problem.settings.get("batch_norm") or trial.optimizer.uses_torch
     ):
@@ -61,6 +67,8 @@ def find_obstacle(trial: Trial) -> str:
         return "the budget is a time"
     if trial.failures.is_active:
         return "workers fail"
+    if trial.algorithm.kind in OUTER_OPTIMIZERS:
+        return "the outer steps of {name} make its loss jump between their evaluations"
     return ""
 
 
@@ -93,7 +101,7 @@ def build_trial(trial: Trial, run: RunMetrics) -> Trial:
         inputs=trial.inputs,
         problem_rule=trial.problem_rule,
     )
-    if run.trial.is_all_reduce:
+    if run.trial.is_all_reduce and trial.problem.shards.by == "even":
         return _as_one_rank(simulated, workers * trial.mean_step_batch, problem.samples)
     if facts.synchronous:
         return simulated

@@ -9,7 +9,6 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
-from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import StudyReport
@@ -26,6 +25,8 @@ REPEATS = 6
 KINDS = ("allreduce", "adpsgd", "dpsgd", "sgp", "asgd", "dasgd")
 FACTORS = (1.0, 10.0)
 TRIALS = len(KINDS) * len(FACTORS) * REPEATS
+SLOWED = "one rank 10\N{MULTIPLICATION SIGN} slower"
+
 WIDTHS = (1280, 390)
 
 COMPARISON = """
@@ -87,8 +88,8 @@ const unclipped = (element) => {
   return text.width > 0 && text.left >= frame.left
     && text.right <= Math.min(frame.right, view.innerWidth) && element.textContent;
 };
-const winners = () => [...page.querySelectorAll(".times td.fastest")].map(
-  (cell) => [unclipped(cell.parentElement.cells[0]), cell.textContent]);
+const winners = () => [...page.querySelectorAll(".lines a")].map(
+  (link) => [unclipped(link), link.hash]);
 const leaders = () => [...page.querySelectorAll(
   "tr[data-badge=fastest], tr[data-badge=tied], tr[data-badge=close]"
 )].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
@@ -248,7 +249,7 @@ def test_trials_are_filtered_by_their_settings(visit):
           .map((trial) => trial.querySelector("summary").textContent);
     """)
     assert len(shown) == REPEATS
-    assert all(name.startswith("sgp, 10x on rank 0, repeat ") for name in shown)
+    assert all(name.startswith(f"sgp, {SLOWED}, repeat ") for name in shown)
 
 
 @pytest.mark.parametrize("width", WIDTHS)
@@ -274,16 +275,16 @@ def test_rows_and_trials_link_to_each_other(visit, width):
           there, again === row, back];""",
         width,
     )
-    assert row.startswith("adpsgd10x on rank 0")
+    assert row.startswith(f"adpsgd{SLOWED}")
     assert len(names) == REPEATS
-    assert all(name.startswith("adpsgd, 10x on rank 0, repeat ") for name in names)
+    assert all(name.startswith(f"adpsgd, {SLOWED}, repeat ") for name in names)
     assert there
     assert again
     assert back
 
 
 @pytest.mark.parametrize("width", WIDTHS)
-def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width):
+def test_the_page_opens_with_the_winner_and_a_readable_figure(visit, width):
     winners, leaders, tops, scale, caption = visit(
         UNCLIPPED
         + """
@@ -296,17 +297,25 @@ def test_the_page_opens_with_the_winner_and_a_readable_loss_figure(visit, width)
           image.getBoundingClientRect().width / points, image.alt];""",
         width,
     )
-    assert len(winners) == len(leaders)
+    assert len(winners) == len(FACTORS)
     assert all(name for name, _ in winners)
     assert len(leaders) >= len(FACTORS)
     assert all(name and time for name, time in leaders)
-    name, time = leaders[0]
-    marked = [float(x.rstrip("*?")) for row, x in winners if row == name_label(name)]
-    assert pytest.approx(float(time.split()[0]), abs=0.006) in marked
     assert tops == sorted(tops)
     assert tops[0] < 200
-    assert "average model's loss" in caption
-    assert 7.5 * scale >= 11, "height in pixels of the figure's 7.5-point labels"
+    assert "split by cause" in caption
+    assert 9 * scale >= 11, "height in pixels of the figure's 9-point labels"
+
+
+def test_each_result_opens_its_trial(visit):
+    opened = visit("""
+        return [...page.querySelectorAll(".lines a")].map((link) => {
+          link.click();
+          const trial = page.getElementById(link.hash.slice(1));
+          return trial.open && trial.checkVisibility();
+        });
+    """)
+    assert opened == [True] * len(FACTORS)
 
 
 @pytest.mark.parametrize("target", [0.5, None])
@@ -337,7 +346,10 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         "long.html",
     )
     assert needed <= 390
-    assert [name for name, _ in winners] == [v.winner.name for v in study.verdicts]
+    assert [link for _, link in winners] == [
+        f"#{v.winner.trial.id}" for v in study.verdicts
+    ]
+    assert all(text for text, _ in winners)
     assert bool(study.control_warning) == bool(target)
     assert first == (study.control_warning or study.name)
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):

@@ -83,6 +83,8 @@ def test_every_command_on_the_page_works(tmp_path, shell):
         else:
             printed[text] = shell(text, 0, 4)  # a target may be missed
     table = shell("dsgd-bench report results/compare --verbose", 0)
-    assert re.search(r"^lazy@[0-9a-f]{8} +10x on rank 0 .* 5\.2\d", table, re.MULTILINE)
+    assert re.search(
+        r"^lazy@[0-9a-f]{8} +one rank 10. slower .* 5\.2\d", table, re.MULTILINE
+    )
     (installed,) = (out for text, out in printed.items() if "installed" in text)
     assert "lazy@" in installed

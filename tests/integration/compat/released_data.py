@@ -123,7 +123,10 @@ OTHER_FORMATS = {
     "record of input fingerprints": {
         1: ("data-records-2", "results/table/input-fingerprints.json")
     },
-    "record of simulated seeds": {1: ("seeds-1", "results/seeds.json")},
+    "record of simulated seeds": {
+        1: ("seeds-1", "results/seeds.json"),
+        2: ("seeds-2", "results/seeds.json"),
+    },
     "saved model": {1: ("a1bab741", "results/table/8ae6359dbc1b/model-final.npz")},
     "search log": {
         1: ("a1bab741", "results/search-logs/search/d7c93d24501c.jsonl"),
@@ -139,6 +142,7 @@ OTHER_FORMATS = {
         7: ("commands-1", "results/corrected/summary.json"),
         8: ("summary-8", "results/corrected/summary.json"),
         9: ("summary-9", "results/named/summary.json"),
+        10: ("summary-10", "results/named/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

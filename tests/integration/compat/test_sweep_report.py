@@ -66,6 +66,8 @@ def test_files_keep_their_names_columns_and_values():
         for old, new in zip(rows, csv_rows(path), strict=True):
             assert list(new)[: len(old)] == list(old), path
             kept = [x for x in old if old[x] or x not in FILLED_SINCE]
+            if path.name.endswith("-time.csv"):  # 0.7.0 gave each rank the mean shares
+                kept = [x for x in kept if not x.endswith(" [1]")]
             released = {column: parse_cell(old[column]) for column in kept}
             current = {column: parse_cell(new[column]) for column in kept}
             assert current == pytest.approx(released, nan_ok=True), path

@@ -1,13 +1,19 @@
 """The choice of the trials whose seeds are simulated, and of the time to do so."""
 
 import time
+from itertools import product
 
 import pytest
+from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench.api import simulated_seeds
+from dsgd_bench.analysis.decision import ranking
+from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
+from dsgd_bench.api import confirming_trials, simulated_seeds
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.report import read_report
+from dsgd_bench.spec.trial import AlgorithmSpec, ShardsSpec
 from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.stacked import seeds as stacked_seeds
 from dsgd_bench.trace import seed_record
@@ -50,10 +56,10 @@ def simulate(finished, monkeypatch):
     return simulate
 
 
-def test_only_the_largest_size_is_simulated_and_only_once(simulate, monkeypatch):
+def test_each_line_of_the_answer_is_simulated_and_only_once(simulate, monkeypatch):
     records = simulate()
-    assert records.keys() == {("allreduce", 3), ("dasgd", 3)}
-    assert [len(record.epochs) for record in records.values()] == [3, 3]
+    assert records.keys() == set(product(("allreduce", "dasgd"), (2, 3)))
+    assert [len(record.epochs) for record in records.values()] == [3] * 4
     assert records["dasgd", 3].throughput_error > 0
     monkeypatch.delattr(stacked_seeds, "build_trial")
     assert simulate() == records
@@ -68,4 +74,40 @@ def test_seeds_beyond_the_time_limit_are_deferred(limit, simulate, monkeypatch):
             end = time.time() + simulated_seeds.REPORT_SECONDS + 30.0
             patch.setattr(stopping, "job_end_time", lambda: end)
         assert set(simulate().values()) == {simulated_seeds.DEFERRED}
-    assert [len(record.epochs) for record in simulate().values()] == [3, 3]
+    assert [len(record.epochs) for record in simulate().values()] == [3] * 4
+
+
+def test_a_request_replaces_too_few_seeds_by_the_usual_number(simulate, finished):
+    simulate()
+    (answer,) = read_report(finished[1]).studies
+    assert {verdict.result.remedy for verdict in answer.verdicts} == {"estimate"}
+    simulated_seeds.simulate_missing(answer, silent=True, is_requested=True)
+    assert {len(x.epochs) for x in simulate().values()} == {simulated_seeds.SEEDS}
+
+
+@pytest.mark.parametrize(("rival", "is_planned"), [(0.9, True), (30.0, False)])
+def test_a_confirmation_tests_the_lead_of_the_estimate(
+    finished, monkeypatch, rival, is_planned
+):
+    study, folder = finished
+    verdict = read_report(folder).studies[0].verdicts[-1]
+    rows = {config.algorithm.partition(",")[0]: config for config in verdict.configs}
+    estimate = SpeedupEstimate(
+        rows["dasgd"], rows["allreduce"], 1 / rival, (0.5, 2), True, 1, 32
+    )
+    monkeypatch.setattr(ranking, "estimate_speedup", lambda _: estimate)
+    monkeypatch.setattr(confirming_trials, "choose_pair", None)
+    planned = confirming_trials.plan_confirmation(study, folder, dry_run=True)
+    assert len(planned) == (12 if is_planned else 0)
+
+
+def test_skewed_shards_and_outer_steps_take_no_shortcut(finished):
+    study, folder = finished
+    run = read_report(folder).studies[0].rows[0]
+    (trial,) = (x for x in study.trials if trial_id(x) == run.trial.id)
+    problem = structs.replace(trial.problem, shards=ShardsSpec(by="dirichlet"))
+    assert stacked_seeds.build_trial(trial, run).ranks == 1
+    skewed = stacked_seeds.build_trial(structs.replace(trial, problem=problem), run)
+    assert (skewed.ranks, skewed.problem.shards) == (trial.ranks, problem.shards)
+    diloco = structs.replace(trial, algorithm=AlgorithmSpec("diloco"))
+    assert "outer steps" in stacked_seeds.find_obstacle(diloco)

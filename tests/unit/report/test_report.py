@@ -32,7 +32,7 @@ def written(tmp_path_factory):
 def test_writes_every_report_file(written):
     folder, result = written
     names = {path.relative_to(folder).as_posix() for path in result.files}
-    key_figures = "overview", "convergence", "straggler", "staleness"
+    key_figures = "why", "ranks", "overview", "convergence", "straggler", "staleness"
     assert names == {
         "report.md",
         "summary.csv",
@@ -90,7 +90,7 @@ def test_every_header_has_a_unit(written):
     assert all(column.unit or column.left for column in table.columns)
     shown = written[1].terminal(columns=250).splitlines()
     first = next(line for line in shown if line.startswith("adpsgd "))
-    assert first.split()[2] == "2/2"
+    assert first.split()[1:4] == ["no", "slowdown", "2/2"]
 
 
 @pytest.mark.parametrize("columns", [60, 80, 120, 250])
@@ -185,7 +185,7 @@ def test_page_is_self_contained_and_shows_all_warnings(written):
     text = (folder / "report.html").read_text()
     assert "http://" not in text.replace("http://www.w3.org", "")
     assert "src=" in text
-    assert text.count(' src="data:image/svg+xml;base64,') == 4
+    assert text.count(' src="data:image/svg+xml;base64,') == 6
     for warning in result.studies[0].warnings:
         if warning.kind != "few-repeats":  # the answer says it
             assert warning.text.split("'")[0][:60] in text

@@ -36,7 +36,7 @@ class Cell:
         The algorithm's best form.
     name : str
         The name of its row.
-    size, unit, settings, slowdown
+    size, unit, settings, slowdown, phrase
         Those of its `Column`.
     is_headline : bool
         Whether the answer opens with its column.
@@ -49,6 +49,7 @@ class Cell:
     settings: str
     slowdown: str
     is_headline: bool
+    phrase: str
 
     @property
     def trial(self) -> TrialInfo:
@@ -58,7 +59,7 @@ class Cell:
     @property
     def condition(self) -> str:
         """The title of the cell's panel."""
-        return ", ".join(filter(None, (self.settings, self.slowdown))) or NO_SLOWDOWN
+        return self.phrase or NO_SLOWDOWN
 
     @property
     def size_label(self) -> str:
@@ -111,7 +112,9 @@ def list_cells(columns: Sequence[Column], order: Sequence[ConfigSummary]) -> lis
     for column in columns:
         place = column.size, column.unit, column.settings, column.slowdown
         for config in column.verdict.rows:
-            cells[id(config)] = Cell(config, config.name, *place, column is headline)
+            cells[id(config)] = Cell(
+                config, config.name, *place, column is headline, column.phrase
+            )
     return [cells[id(config)] for config in order if id(config) in cells]
 
 

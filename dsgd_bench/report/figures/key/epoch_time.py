@@ -1,11 +1,12 @@
-"""Key figure of the time per epoch against the straggler's factor.
+"""Key figure of the time to target against the straggler's factor.
 
-The gray lines are the time of an epoch's gradients if all workers wait for a constant
-straggler, and if none does.
+If no run has one, it shows the time per epoch. Gray lines then give the time of an
+epoch's gradients if all workers wait for a constant straggler, and if none does.
 """
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
+from operator import attrgetter
 
 import numpy as np
 from matplotlib.axes import Axes
@@ -22,6 +23,7 @@ from dsgd_bench.report.figures.key.panels import (
     describe_bars,
     plot_estimates,
 )
+from dsgd_bench.report.figures.node_scaling import time_to_target
 
 
 def choose_panels(cells: Cells) -> Panels:
@@ -53,18 +55,25 @@ def _count_factors(series: Cells) -> int:
 
 
 def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
-    """Draw the seconds per epoch of each algorithm, over the predicted ones."""
+    """Draw the time of each algorithm, over any predicted ones."""
     (axes,), (panel,) = all_axes, panels
     factors = np.geomspace(1.0, slowdown_factor(panel[-1]), 40)
     if predicted := _predict_seconds(panel, factors):
         waiting, ideal = predicted
         axes.plot(factors, waiting, "--", label="if all wait", **GUIDE_STYLE)
         axes.plot(factors, ideal, label="ideal", **GUIDE_STYLE)
-    plot_estimates(
-        axes, panel, cells, slowdown_factor, lambda x: x.config.group.time_per_epoch
-    )
-    axes.set(xlabel="slowdown factor", ylabel="time per epoch [s]")
+    read = time_to_target if _has_reached(panel) else attrgetter("group.time_per_epoch")
+    plot_estimates(axes, panel, cells, slowdown_factor, lambda cell: read(cell.config))
+    axes.set(xlabel="slowdown factor", ylabel=f"{_name_time(panel)} [s]")
     axes.set_title(_name_series(panel[-1]))
+
+
+def _has_reached(panel: Cells) -> bool:
+    return any(cell.trial.target and time_to_target(cell.config) for cell in panel)
+
+
+def _name_time(panel: Cells) -> str:
+    return "time to target" if _has_reached(panel) else "time per epoch"
 
 
 def _name_series(cell: Cell) -> str:
@@ -82,7 +91,7 @@ def _predict_seconds(panel: Cells, factors: np.ndarray) -> list[list[float]]:
         for cell in panel
         if cell.is_undisturbed and (time := cell.config.group.time_per_epoch)
     ]
-    if not computing or trial.slow_factor is None:
+    if _has_reached(panel) or not computing or trial.slow_factor is None:
         return []
     workers = first.trial.workers
     slow = max(cell.trial.slow_ranks for cell in panel if cell.name == first.name)
@@ -98,21 +107,24 @@ def _predict_seconds(panel: Cells, factors: np.ndarray) -> list[list[float]]:
 
 def describe(panels: Panels, _cells: Cells) -> str:
     """Return the caption."""
-    text = "Time per epoch against the factor of the slowdown."
+    text = f"{_name_time(panels[0]).capitalize()} against the factor of the slowdown."
     if _predict_seconds(panels[0], np.ones(1)):
         text += " Gray lines count only gradients; ideally, no worker waits."
     return text + describe_bars(panels)
 
 
 def records(cells: Cells) -> Iterator[Record]:
-    """Yield the factor and the time per epoch of each cell."""
+    """Yield the factor and the times of each cell."""
     for cell in cells:
         yield {
             **cell.identify(),
             FieldHeading("factor", "1"): slowdown_factor(cell),
             **estimate_fields("time_per_epoch", "s", cell.config.group.time_per_epoch),
             FieldHeading("model_slowdown", "1"): cell.config.predicted_slowdown,
+            **estimate_fields(
+                "sustained_time_to_target", "s", time_to_target(cell.config)
+            ),
         }
 
 
-FIGURE = KeyFigure("straggler", "Epoch time", choose_panels, plot, describe, records)
+FIGURE = KeyFigure("straggler", "Straggler", choose_panels, plot, describe, records)

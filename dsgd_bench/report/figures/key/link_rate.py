@@ -5,8 +5,8 @@ from collections.abc import Hashable, Iterator, Sequence
 from matplotlib.axes import Axes
 
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES
-from dsgd_bench.analysis.display_names import read_slow_links
 from dsgd_bench.analysis.size_sweeps import list_condition_keys
+from dsgd_bench.report.answer.crossover import LINK_PREFIXES, read_link_rate
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import estimate_fields
 from dsgd_bench.report.figures.key import cells as grid
@@ -19,15 +19,10 @@ from dsgd_bench.report.figures.key.panels import (
 )
 from dsgd_bench.report.figures.node_scaling import time_to_target
 
-LINK_PREFIXES = ("network.name", "network.inter_node.", "slowdown.links.bandwidth")
-"""Prefixes of the settings in which the cells of one line may differ."""
-
 
 def read_gigabits(cell: Cell) -> float:
     """Return the lower of the throttled and the simulated rate; 0 if there is none."""
-    simulated = cell.trial.factors.get("network.inter_node.bandwidth")
-    rates = filter(None, (read_slow_links(cell.trial).bandwidth, simulated))
-    return float(min(rates, default=0.0)) / 1e9
+    return read_link_rate(cell.trial) / 1e9
 
 
 def choose_panels(cells: Cells) -> Panels:

@@ -84,7 +84,7 @@ class KeyFigure(NamedTuple):
 def style_lines(cells: Cells) -> LineStyles:
     """Give each algorithm its usual color, and a marker and dashes of its own.
 
-    All-reduce is a thin black line on top of wider ones, and markers are open, so
+    All-reduce is a thin line on top of wider ones, and markers are open, so
     that algorithms with equal results all stay visible.
     """
     configs = {name: own[0].config for name, own in split_algorithms(cells).items()}
@@ -108,7 +108,7 @@ def style_lines(cells: Cells) -> LineStyles:
             "zorder": 2.0,
         }
         if config.is_reference or name == name_kind(REFERENCE):
-            lines[name] |= {"color": style.TEXT_COLOR, "linewidth": 0.7, "zorder": 3.0}
+            lines[name] |= {"linewidth": 0.9, "zorder": 3.0}
         elif config.is_control:
             lines[name] |= {"linestyle": ":", "marker": "x", "markersize": 4}
             lines[name] |= {"color": style.CONTROL_STYLE.color, "zorder": 1.8}

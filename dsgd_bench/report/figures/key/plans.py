@@ -10,8 +10,10 @@ from dsgd_bench.report.figures.key import (
     convergence,
     epoch_time,
     link_rate,
+    rank_timeline,
     speedup,
     staleness,
+    time_split,
 )
 from dsgd_bench.report.figures.key.cells import Cells, list_cells
 from dsgd_bench.report.figures.key.layout import Part, draw_column, draw_overview
@@ -34,7 +36,7 @@ PRINT_DPI = 300
 
 
 def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
-    """Yield the overview, and then each key figure for which the study has data."""
+    """Yield the two opening figures, the overview, and each key figure with data."""
     cells = list_cells(study.columns, study.configs)
     aimed = [cell for cell in cells if cell.trial.target]
     cells = aimed or cells
@@ -43,8 +45,11 @@ def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
         if panels := figure.choose_panels(cells):
             parts.append(Part(figure, panels))
 
+    opening = list(_plan_opening(study, folder)) if aimed else []
+    yield from opening
     if aimed and parts:
-        yield _plan_overview(study, folder, parts, cells)
+        overview = _plan_overview(study, folder, parts, cells)
+        yield overview._replace(leads_study=None) if opening else overview
     for part in parts:
         yield FigurePlan(
             part.figure.name,
@@ -60,8 +65,36 @@ def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
 
 def list_paths(study: StudyReport, folder: Path) -> list[Path]:
     """Return the PNG file of every key figure that a study can have."""
-    names = [OVERVIEW, *(figure.name for figure in FIGURES)]
+    names = [time_split.NAME, rank_timeline.NAME, OVERVIEW, *(x.name for x in FIGURES)]
     return [folder / f"{file_stem(study.name)}-{name}.png" for name in names]
+
+
+def _plan_opening(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
+    """Yield the split of the times, and the time line of the ranks."""
+    stem = file_stem(study.name)
+    if not (panels := time_split.list_panels(study.columns)):
+        return
+    yield FigurePlan(
+        time_split.NAME,
+        folder / f"{stem}-{time_split.NAME}.png",
+        partial(time_split.draw, panels),
+        partial(time_split.records, panels),
+        time_split.CAPTION,
+        draw_for_phone=partial(time_split.draw, panels, per_row=1),
+        leads_study=study.name,
+    )
+    if timeline := rank_timeline.choose_timeline(study.columns, study.traces):
+        yield FigurePlan(
+            rank_timeline.NAME,
+            folder / f"{stem}-{rank_timeline.NAME}.png",
+            partial(rank_timeline.draw, timeline),
+            partial(rank_timeline.records, timeline),
+            rank_timeline.CAPTION,
+            draw_for_phone=partial(
+                rank_timeline.draw, timeline, time_split.PHONE_INCHES
+            ),
+            leads_study=study.name,
+        )
 
 
 def _plan_overview(

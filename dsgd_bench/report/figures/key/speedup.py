@@ -118,7 +118,7 @@ def _label_axis(baselines: Cells, cells: Cells) -> str:
     first = baselines[0]
     lines = [f"speedup over {first.name}", f"on {first.size_label}"]
     if len({cell.slowdown for cell in cells}) > 1:
-        lines[1] += f", {first.slowdown}"
+        lines[1] += f", {first.condition}"
     is_shared = len({(cell.name, cell.size, cell.slowdown) for cell in baselines}) == 1
     fits = max(map(len, lines)) <= LABEL_CHARACTERS
     return "\n".join(lines) if is_shared and fits else "speedup"

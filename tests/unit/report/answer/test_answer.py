@@ -41,6 +41,10 @@ def note(overview, label):
     )
 
 
+def list_lines(overview):
+    return [" | ".join(cells) for cells in overview.answer_tables[0].cells]
+
+
 def on_nodes(nodes, runs, **settings):
     factors = {**runs[0].trial.factors, "ranks": nodes, **settings}
     changes = {"ranks": nodes, "nodes": nodes, "factors": factors}
@@ -61,26 +65,21 @@ def sweep():
     )
 
 
-def test_the_first_sentence_compares_with_the_best_all_reduce(sweep):
-    assert sweep.lead == (
-        "On 8 nodes with one rank 10 times slower, DASGD is fastest, 2.00 times as"
-        " fast as bucketed all-reduce; with one run each, this is not decided. With no"
-        " slowdown, nothing clearly beats the best all-reduce."
-    )
-
-
 def test_the_answer_says_what_ran_and_then_has_the_largest_size(sweep):
     lines = [" ".join(x.split()) for x in format_answer(sweep, 80)]
     assert [line.split()[0] for line in lines[:2]] == ["Trained", "Machine"]
     assert "8 ranks on CPUs of 8 nodes. One run each." in lines[1]
-    assert lines[3:11] == [
+    assert lines[2:13] == [
+        "speedup over fastest",
+        "one run result best rival all-reduce",
+        "no slowdown all-reduce ahead DASGD 0.83, needs 6 repeats",
+        f"one rank 10{TIMES} slower DASGD ahead DASGD 2.00, needs --confirm",
+        "",
         "no one rank",
         f"seconds to target slowdown 10{TIMES} slower",
-        "all-reduce 3.50* 35.0",
-        "bucketed all-reduce \N{EN DASH} 10.0",
-        "DASGD 4.20 5.00*",
-        "speedup of best rival",
-        f"over fastest all-reduce 0.83{TIMES} 2.00{TIMES}",
+        "all-reduce 3.50 35.0",
+        "bucketed all-reduce not run 10.0",
+        "DASGD 4.20 5.00",
         "",
     ]
 
@@ -91,18 +90,18 @@ def test_the_full_table_has_all_sizes_and_conditions(sweep):
         ("seconds to target", "nodes"),
         ("no slowdown", "2"),
         ("no slowdown", "8"),
-        ("one rank 10 times slower", "8"),
+        (f"one rank 10{TIMES} slower", "8"),
     ]
     assert table.cells == (
-        ("all-reduce", "10.5*", "3.50*", "35.0"),
-        ("bucketed all-reduce", "\N{EN DASH}", "\N{EN DASH}", "10.0"),
-        ("DASGD", "12.0", "4.20", "5.00*"),
+        ("all-reduce", "10.5", "3.50", "35.0"),
+        ("bucketed all-reduce", "not run", "not run", "10.0"),
+        ("DASGD", "12.0", "4.20", "5.00"),
     )
 
 
 def test_the_short_notes_give_one_cause_and_the_next_step(sweep):
     labels = [note.label for note in sweep.notes[: sweep.brief_notes]]
-    assert labels == ["Why", "Scaling", "Next", "Key"]
+    assert labels == ["Why", "Scaling", "Next", "Scan"]
     assert "all-reduce waited 75 % of the time for rank 0" in note(sweep, "Why")
     assert "untuned, after 1.00 to 1.20 passes over the data" in note(sweep, "Trained")
     assert "From 2 to 8 nodes, all-reduce gained 3.0" in note(sweep, "Scaling")
@@ -110,12 +109,16 @@ def test_the_short_notes_give_one_cause_and_the_next_step(sweep):
 
 
 @pytest.mark.parametrize(
-    ("runs", "words"), [(3, "not decided"), (12, "statistically significant")]
+    ("runs", "line"),
+    [
+        (3, "SGP ahead | SGP | 2.00, needs --confirm"),
+        (12, "SGP wins | SGP | 2.00 (2.00 to 2.00)"),
+    ],
 )
-def test_certainty_needs_repeats(runs, words):
+def test_certainty_needs_repeats(runs, line):
     times = [1.0 + run / 100 for run in range(runs)]
     slower = make_runs("allreduce", *(2 * time for time in times))
-    assert answer(make_runs("sgp", *times), slower).lead.endswith(f"this is {words}.")
+    assert list_lines(answer(make_runs("sgp", *times), slower)) == [f"4 ranks | {line}"]
 
 
 def test_rows_without_a_time_stay_and_say_why():
@@ -127,18 +130,18 @@ def test_rows_without_a_time_stay_and_say_why():
     }
     overview = answer(*(make_runs(*item) for item in outcomes.items()))
     assert dict(overview.tables[0].table.cells) == {
-        "all-reduce": "> 50.0",
-        "AD-PSGD": "1.00?",
+        "all-reduce": "missed",
+        "AD-PSGD": "1.00",
         "SGP": "diverged",
         "DASGD": "failed",
     }
-    assert "the best all-reduce misses the target" in overview.lead
+    assert list_lines(overview) == ["4 ranks | unreliable | AD-PSGD | > 50.0"]
     assert "measure.target.loss=0.6" in note(overview, "Next")
 
 
 def test_no_winner_is_named_if_all_miss():
     overview = answer(make_runs("allreduce", "missed"), make_runs("sgp", "missed"))
-    assert overview.lead.startswith("On 4 ranks, no algorithm reaches the target")
+    assert overview.lead.startswith("On 4 ranks: no algorithm reaches the target")
 
 
 @pytest.mark.parametrize("width", [40, 80, 200])
@@ -150,12 +153,14 @@ def test_many_columns_and_long_names_fit_and_lose_no_time(width):
     table = overview.full_table
     name = "SGP (" + "a long setting, " * 6 + "end)"
     table = replace(table, cells=((name, *table.cells[0][1:]),))
+    tables = overview.answer_tables[0], table
     text = "\n".join(
-        format_answer(replace(overview, answer_tables=(table,), full_table=None), width)
+        format_answer(replace(overview, answer_tables=tables, full_table=None), width)
     )
     assert max(map(len, text.splitlines())) <= min(width, 80)
     assert name in " ".join(text.split())
-    assert all(text.count(f"{100 * f + n:.0f}*") == 1 for n, f in cells)
+    times = text.split("\nWhy")[0].split("\nScaling")[0].split()
+    assert all(times.count(f"{100 * f + n:.0f}") == 1 for n, f in cells)
 
 
 @pytest.mark.parametrize(
@@ -181,22 +186,18 @@ def test_a_flat_sweep_at_one_rate_names_the_reference_batch(time, settings, is_f
     assert ("optimizer.reference_batch = 64" in warning) == is_flat
 
 
-def test_the_interval_is_that_of_the_speedup():
-    times = [1.0 + run / 100 for run in range(12)]
-    slower = make_runs("allreduce-balanced", *(2 * time for time in times))
-    assert "(2.00 to 2.00)" in answer(make_runs("sgp", *times), slower).lead
-
-
 def test_the_speedup_uses_only_the_seeds_of_both():
     runs = make_runs("sgp", 1.0, 2.0, 2.0), make_runs("allreduce-balanced", 4.0)
-    assert "4.00 times as fast as the best all-reduce; with one" in answer(*runs).lead
+    assert "in one run, SGP is 4.00 times as fast as the best" in answer(*runs).lead
 
 
-@pytest.mark.parametrize(("seconds", "option"), [(0.5, "--confirm"), (2.0, "")])
+@pytest.mark.parametrize(
+    ("seconds", "option"), [(0.5, "--confirm"), (2.0, "--estimate")]
+)
 def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
     rows = make_runs("sgp", seconds), make_runs("allreduce", 1.0)
     advice = note(answer(*(on_nodes(4, runs, protocol=2) for runs in rows)), "Next")
-    assert advice.partition("run again with ")[2] == option
+    assert advice.endswith(option)
 
 
 @pytest.mark.parametrize(
@@ -205,8 +206,8 @@ def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
 def test_a_lead_that_the_new_seeds_take_away_is_named(seconds, holds):
     pair = make_runs("sgp", 1.0, *[seconds] * 6), make_runs("allreduce", *[2.0] * 7)
     stored = store_confirmation("sgp", "allreduce")
-    lead = answer(*pair, make_runs("dasgd", 5.0), stored=stored).lead
-    assert ("The new seeds did not confirm the lead of SGP." in lead) != holds
+    text = note(answer(*pair, make_runs("dasgd", 5.0), stored=stored), "Seeds")
+    assert ("The new seeds did not confirm the lead of SGP." in text) != holds
 
 
 def test_the_table_has_only_the_seeds_that_all_rows_share():
@@ -215,17 +216,19 @@ def test_the_table_has_only_the_seeds_that_all_rows_share():
     overview = answer(*pair, make_runs("dasgd", 1.5), stored=stored)
     assert dict(overview.tables[0].table.cells) == {
         "all-reduce": "2.00",
-        "SGP": "1.00*",
+        "SGP": "1.00",
         "DASGD": "1.50",
     }
-    assert "1.33 times as fast" in overview.lead
+    assert "SGP wins; in 6 new seeds, SGP is 1.33 " in overview.lead
 
 
 def test_a_confirmed_lead_is_still_stated_after_a_faster_row_is_added():
     pair = make_runs("sgp", *[1.0] * 7), make_runs("allreduce", *[2.0] * 7)
     stored = store_confirmation("sgp", "allreduce")
     overview = answer(*pair, make_runs("dasgd", 0.5), stored=stored)
-    assert "On 6 new seeds, SGP was 2.00 times as fast as all-reduce;" in overview.lead
+    assert "On 6 new seeds, SGP was 2.00 times as fast as all-reduce;" in note(
+        overview, "Seeds"
+    )
     assert note(overview, "Next").endswith("--confirm")
 
 
@@ -234,11 +237,6 @@ def test_the_next_step_after_an_interrupted_confirmation_completes_it():
     advice = note(answer(*pair, stored=store_confirmation("sgp", "allreduce")), "Next")
     assert advice.startswith("The confirmation of SGP is incomplete.")
     assert advice.endswith("--confirm")
-
-
-def test_too_few_runs_give_the_range_of_their_speedups():
-    lead = answer(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", 2.0, 3.0)).lead
-    assert "faster in all 2 runs, by 2.00 to 3.00 times" in lead
 
 
 @pytest.mark.parametrize("count", range(1, 7))
@@ -259,9 +257,9 @@ def test_without_all_reduce_the_advised_repeats_are_the_fewest_that_decide(count
 
 def test_long_times_are_in_the_unit_of_the_heading():
     overview = answer(make_runs("allreduce", 21600.0), make_runs("sgp", 10800.0))
-    (table,) = overview.answer_tables
+    _, table = overview.answer_tables
     assert table.columns[0].unit == "hours to target"
-    assert dict(table.cells[:2]) == {"all-reduce": "6.00", "SGP": "3.00*"}
+    assert dict(table.cells[:2]) == {"all-reduce": "6.00", "SGP": "3.00"}
 
 
 @pytest.mark.parametrize("kind", ["odsgd-colocated", "localsgd", "ssgd"])
@@ -279,6 +277,7 @@ def test_no_lead_is_claimed_while_an_all_reduce_lacks_a_time(outcome):
         make_runs("sgp", 1.0), make_runs("allreduce", 6.0), rival, absent=absent
     ).lead
     assert "fast" not in lead
+    assert "unreliable" in lead
     assert "balanced all-reduce" in lead.partition("do not rely")[2]
 
 
@@ -291,14 +290,17 @@ def test_an_absent_trial_puts_only_its_own_condition_in_doubt():
     assert [bool(verdict.doubts) for verdict in verdicts] == [False, True]
 
 
-def test_the_headline_prefers_a_result_without_doubts():
+def test_a_doubt_takes_the_result_of_only_its_condition():
     (run,) = make_runs("allreduce", 3.0)
     times = replace(run.times, disturbance=Disturbance(0.9, 0.9, "other processes"))
     calm = make_runs("sgp", 1.0), [replace(run, times=times)]
     slowed = make_runs("sgp", 1.0, factor=4.0), make_runs("allreduce", 2.0, factor=4.0)
-    lead = answer(*calm, *slowed).lead
-    assert "4 times slower, SGP is fastest, 2.00 times" in lead
-    assert ("SGP", "1.00?", "1.00*") in answer(*calm, *slowed).answer_tables[0].cells
+    overview = answer(*calm, *slowed)
+    assert [cells[1] for cells in overview.answer_tables[0].cells] == [
+        "unreliable",
+        "SGP ahead",
+    ]
+    assert overview.caveats[0].startswith("Do not rely on this (4 ranks with no slow")
 
 
 def test_a_diverged_baseline_gets_a_rate_before_a_target():
@@ -323,7 +325,7 @@ def test_an_empty_table_gets_no_repeats_and_no_target_that_needs_no_training():
 def test_nodes_are_counted_only_if_all_have_equally_many_ranks(ranks, unit, sizes):
     runs = on_nodes(ranks, make_runs("sgp", 2.0)) + on_nodes(8, make_runs("sgp", 1.0))
     runs = [replace(x, trial=replace(x.trial, nodes=n)) for n, x in enumerate(runs, 1)]
-    (table,) = answer(runs).answer_tables
+    _, table = answer(runs).answer_tables
     assert [column.name for column in table.columns] == [unit, *sizes]
 
 
@@ -337,8 +339,8 @@ def test_times_per_epoch_get_the_same_answer():
     overview = answer(
         *(make_runs(*x, factor=f, target=None) for x in times for f in (1.0, 4.0))
     )
-    assert "SGP is fastest per epoch, 1.20 times as fast" in overview.lead
-    assert overview.answer_tables[0].columns[0].unit == "seconds per epoch"
+    assert "SGP is 1.20 times as fast" in overview.lead
+    assert overview.answer_tables[1].columns[0].unit == "seconds per epoch"
 
 
 @cache
@@ -374,18 +376,20 @@ def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
         return None if trial.algorithm.kind == "independent" else 4.0
 
     overview = answer(make_sweep_runs(seconds_of))
-    (table,) = overview.answer_tables
+    _, table = overview.answer_tables
     rows = {name: cells for name, *cells in table.cells}
     assert list(rows) == [
-        *("plain all-reduce", "best all-reduce (2)", "AD-PSGD", "DASGD"),
-        *("colocated OD-SGD (3)", "SGP", "speedup of best rival over best all-reduce"),
+        *("plain all-reduce", "best all-reduce", "AD-PSGD", "DASGD"),
+        *("colocated OD-SGD (2)", "SGP"),
     ]
-    assert [cell.endswith("(3)") for cell in rows["AD-PSGD"]] == [*[False] * 4, True]
+    assert [cell.endswith("(2)") for cell in rows["AD-PSGD"]] == [*[False] * 4, True]
     assert len(overview.full_table.cells) == 8
-    assert "large messages, SGP is fastest, 4.00 times" in overview.lead
+    assert list_lines(overview)[-1].startswith(
+        "large messages (1) | SGP ahead | SGP | 4.00"
+    )
     assert "OSGP (16 bits, 2 batches per step)" in overview.notes[-1].text
     assert "2.56M parameters" in note(overview, "(1)")
-    assert "Our variant" in note(overview, "(3)")
+    assert "Our variant" in note(overview, "(2)")
     trained = note(overview, "Trained")
     assert trained.startswith("A perceptron on digits, to training loss")
     assert trained.endswith("Gradients are real, and padded to 4 ms by sleep.")
@@ -425,7 +429,8 @@ def test_the_two_factors_give_the_speedup():
 @pytest.mark.parametrize("seconds", [1.0, 2.1, 3.0])
 def test_the_answer_says_if_more_nodes_are_slower(seconds):
     runs = on_nodes(2, make_runs("sgp", 2.0)), on_nodes(4, make_runs("sgp", seconds))
-    assert ("More nodes are slower" in answer(*runs).lead) == (seconds == 3.0)
+    scaling = note(answer(*runs), "Scaling")
+    assert ("More nodes are slower" in scaling) == (seconds == 3.0)
 
 
 @pytest.mark.parametrize("slowdown", ["constant", "heavy-tailed"])
@@ -447,7 +452,8 @@ def test_the_default_answer_decides_both_speedups_in_32_lines():
         is_faster = gains and kind.startswith("adpsgd")
         seconds = 8.0 if is_faster else 12.0 if is_large else 13.0
         accumulates = gains and trial.compute.accumulation == 2
-        return seconds * (0.95 if accumulates else 1.0) / trial.ranks
+        drops = trial.algorithm.settings.get("drop_stragglers")
+        return seconds * (0.95 if accumulates or drops else 1.0) / trial.ranks
 
     runs = []
     for run in make_sweep_runs(seconds_of, "large_messages.throttled=true"):
@@ -466,9 +472,11 @@ def test_the_default_answer_decides_both_speedups_in_32_lines():
     assert "8 ranks on 2 cores" in text
     assert len(text.splitlines()) + len(["page", "command"]) + 1 <= 32, text
     words = " ".join(text.split())
-    assert "averaged over 32 simulated seeds" in words
-    assert "with slow links" in words
-    assert "both are significant" in words
+    assert max(map(len, text.splitlines())) <= 80
+    assert "32 simulated seeds" in words
+    assert "random delays AD-PSGD wins" in words
+    assert "slow links (2) AD-PSGD wins" in words
+    assert "(1) Told which rank is slow" in words
     assert "--confirm" not in words
 
 
@@ -490,39 +498,48 @@ def test_a_sweep_with_measured_gradients_says_so():
     ("baseline", "rival", "cell"),
     [(1.0, 2.0, "0.50"), (None, 5.0, "> 10.0"), (5.0, None, "< 0.10")],
 )
-def test_the_last_row_is_the_speedup_whoever_wins(baseline, rival, cell):
+def test_the_speedup_is_the_rivals_whoever_wins(baseline, rival, cell):
     overview = answer(make_runs("allreduce", baseline), make_runs("sgp", rival))
-    assert overview.answer_tables[0].cells[-1][1][:-1] == cell
+    assert overview.answer_tables[0].cells[0][3].startswith(f"{cell}, needs")
+
+
+def test_without_all_reduce_the_speedup_is_over_the_runner_up():
+    (line,) = list_lines(answer(make_runs("dasgd", 3.0), make_runs("sgp", 2.0)))
+    assert line == "4 ranks | SGP ahead | SGP | 1.50 over DASGD, needs 6 repeats"
 
 
 @pytest.mark.parametrize(
-    ("epochs", "words"),
-    [(1.0, "1.30 (1.21 to 1.40) times"), (1.3, "this is no significant speedup")],
+    ("epochs", "line"),
+    [
+        (1.0, "SGP wins | SGP | 1.30 (1.21 to 1.40)"),
+        (1.2, "under 10 % apart | SGP | 1.08 (1.01 to 1.16)"),
+        (1.3, "too close to call | SGP | 1.00 (0.93 to 1.07)"),
+    ],
 )
-def test_an_estimate_replaces_the_sentence_but_no_cell(epochs, words):
+def test_an_estimate_replaces_the_line_but_no_time(epochs, line):
     rows = make_runs("sgp", 1.0), make_runs("allreduce", 1.3)
     overview = answer(with_seeds(rows[0], epochs), with_seeds(rows[1]))
-    assert words in overview.lead
-    assert "32 simulated seeds" in overview.lead
-    assert "not decided" not in overview.lead
+    assert list_lines(overview) == [f"4 ranks | {line}"]
+    assert overview.answer_tables[0].columns[0].name == "32 simulated seeds"
     assert "--confirm" not in note(overview, "Next")
-    assert overview.answer_tables[0].cells == answer(*rows).answer_tables[0].cells
+    assert overview.answer_tables[1].cells == answer(*rows).answer_tables[1].cells
 
 
 @pytest.mark.parametrize(
     ("record", "words", "option"),
     [
-        (SeedRecord((2.0, 2.1)), "SGP needed 0.49 times the samples", "--confirm"),
+        (SeedRecord((2.0, 2.1) * 16), "SGP needed 0.49 times the samples", "--confirm"),
         (SeedRecord(obstacle="of this model"), "because of this model", "--confirm"),
-        (SeedRecord(is_deferred=True), "outside the job", "--estimate"),
+        (SeedRecord(obstacle="of time", is_deferred=True), "of time", "--estimate"),
+        (SeedRecord((1.0, 1.0)), "only 2 seeds", "--estimate"),
     ],
 )
 def test_a_withheld_estimate_gives_its_reason_and_the_next_step(record, words, option):
     (run,) = with_seeds(make_runs("sgp", 1.0))
     baseline = with_seeds(make_runs("allreduce", 1.3))
     overview = answer([replace(run, seed_record=record)], baseline)
-    assert "not decided" in overview.lead
-    assert words in note(overview, "Next")
+    assert list_lines(overview) == [f"4 ranks | SGP ahead | SGP | 1.30, needs {option}"]
+    assert words in note(overview, "Seeds")
     assert note(overview, "Next").endswith(option)
 
 
@@ -540,24 +557,63 @@ def test_the_setup_names_the_network(networks, text):
     assert text in note(overview, "Machine")
 
 
-def test_a_third_condition_with_a_gain_is_named_too():
+@pytest.mark.parametrize(
+    ("balanced", "footnote"),
+    [(3.0, "it takes 3.00 s."), (None, "there is no time to compare."), (0.5, "")],
+)
+def test_a_footnote_says_what_all_reduce_was_told(balanced, footnote):
     def seconds_of(trial):
-        is_ahead = trial.algorithm.kind == "adpsgd" and trial.slowdown.kind != "none"
-        return None if trial.algorithm.kind == "independent" else 4.0 - 2.0 * is_ahead
+        if trial.algorithm.settings.get("drop_stragglers"):
+            return 1.0
+        return balanced if trial.algorithm.kind == "allreduce-balanced" else 4.0
 
-    lead = answer(make_sweep_runs(seconds_of, "study.ranks=8")).lead
-    assert "Also ahead: AD-PSGD with " in lead
-    for condition in "2 times slower", "10 times slower", "random delays":
-        assert condition in lead
+    overview = answer(
+        make_sweep_runs(seconds_of, "study.ranks=4", "axes.slowdowns=['3x']")
+    )
+    assert list_lines(overview)[0].split(" | ")[1] == "all-reduce ahead"
+    assert note(overview, "(1)").partition("If it must measure that, ")[2] == footnote
 
 
-def test_a_tie_among_the_forms_of_all_reduce_is_its_win():
+def test_the_printed_lines_are_those_of_the_table():
+    def seconds_of(trial):
+        return 4.0 if trial.compute.accumulation == 1 else 3.0
+
+    study = make_study(make_sweep_runs(seconds_of, "study.ranks=8"))
+    cells = [study.describe_config(config) for config in study.configs]
+    printed = [(x["row"], x["condition"]) for x in cells if x["printed"]]
+    assert len(set(printed)) == len(printed)
+    assert {row for row, condition in printed if condition == "random delays"} == {
+        *(
+            "plain all-reduce",
+            "all-reduce",
+            "AD-PSGD",
+            "DASGD",
+            "colocated OD-SGD",
+            "SGP",
+        )
+    }
+    assert "no communication" not in dict(printed)
+
+
+@pytest.mark.parametrize(("seconds", "is_within"), [(1.25, True), (1.35, False)])
+@pytest.mark.parametrize("parameters", [0, 25_600_000])
+def test_a_stand_in_marks_the_speedups_that_the_model_could_reverse(
+    seconds, is_within, parameters
+):
+    settings = {"protocol": 2, "problem.kind": "mlp"}
+    if parameters:
+        settings["compute.parameters"] = parameters
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", seconds)
+    model = note(answer(*(on_nodes(4, runs, **settings) for runs in rows)), "Model")
+    assert ("within the factor of 1.3" in model) == (is_within and bool(parameters))
+
+
+def test_a_tie_among_the_forms_of_all_reduce_is_its_lead():
     def seconds_of(trial):
         return 1.0 if trial.algorithm.kind.startswith("allreduce") else 4.0
 
     changes = "study.ranks=4", "axes.slowdowns=['3x']"
-    lead = answer(make_sweep_runs(seconds_of, *changes)).lead
-    assert "all-reduce is fastest, at 1.00 s, in several of its forms" in lead
+    assert ": all-reduce ahead;" in answer(make_sweep_runs(seconds_of, *changes)).lead
 
 
 def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
@@ -571,17 +627,17 @@ def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
 
 
 @pytest.mark.parametrize(
-    ("seconds", "opening"),
-    [(1.0, "On 8 nodes, no result is reliable."), (None, "On 8 nodes, there is no")],
+    ("seconds", "result"), [(1.0, "unreliable"), (None, "no winner")]
 )
-def test_a_headline_below_the_largest_size_gives_the_reason(seconds, opening):
+def test_one_condition_has_a_line_for_each_size(seconds, result):
     (run,) = make_runs("allreduce", seconds and 3.0)
     times = replace(run.times, disturbance=Disturbance(0.9, 0.9, "other processes"))
-    lead = answer(
+    overview = answer(
         on_nodes(2, make_runs("sgp", 4.0)),
         on_nodes(2, make_runs("allreduce", 8.0)),
         on_nodes(8, make_runs("sgp", seconds)),
         on_nodes(8, [replace(run, times=times)]),
-    ).lead
-    assert lead.startswith(opening)
-    assert "On 2 nodes, SGP is fastest" in lead
+    )
+    small, large = list_lines(overview)
+    assert small == "2 nodes | SGP ahead | SGP | 2.00, needs 6 repeats"
+    assert large.startswith(f"8 nodes | {result} |")

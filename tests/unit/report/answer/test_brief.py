@@ -78,11 +78,11 @@ def test_terminal_shows_winners_then_sorted_table_then_page_path(study, command)
     assert max(map(len, lines[:-2])) <= 80
     text = " ".join(" ".join(lines).split())
     assert text.startswith("Trained ")
-    assert "On 4 ranks with one rank 10 times slower, AD-PSGD is fastest" in text
-    rows = ["all-reduce", "AD-PSGD", "D-PSGD", "SGP", "no", "speedup"]
+    assert "one rank 10\N{MULTIPLICATION SIGN} slower AD-PSGD ahead" in text
+    rows = ["all-reduce", "AD-PSGD", "D-PSGD", "SGP", "no"]
     start = [line.startswith("seconds to target") for line in lines].index(True) + 1
-    assert [line.split()[0] for line in lines[start : start + 6]] == rows
-    assert "SGP 1.11*" in text
+    assert [line.split()[0] for line in lines[start : start + 5]] == rows
+    assert "SGP 1.11 " in text
     assert text.count("untuned") == 1
     assert lines[-2] == f"report: {study / 'report.html'}"
 
@@ -170,10 +170,10 @@ def test_competitive_control_is_reported_first_and_once(tmp_path):
     assert results.warnings[0].startswith(warning)
     assert [each.winner.algorithm for each in results.verdicts] == ["allreduce"]
     for text in (results.report.brief(), results.report.terminal(), repr(results)):
-        opening = " ".join(text.partition("\nKey ")[0].split())
+        opening = " ".join(text.split())
         assert "workers that never communicate" in opening
         assert text.count(warning) == 1
-        assert "all-reduce reaches the target" in text
+        assert "all-reduce alone" in text
 
 
 def test_miss_of_the_control_does_not_count(tmp_path):

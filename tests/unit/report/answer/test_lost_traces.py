@@ -9,8 +9,8 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.report import read_report
+from dsgd_bench.report.answer.result_lines import format_ratio
 from dsgd_bench.report.export.summary_files import to_json
-from dsgd_bench.report.tables.numbers import format_number
 
 # Balancing is a close rival of AD-PSGD, whose lead over plain all-reduce is large.
 KINDS = ("allreduce", "allreduce-balanced", "adpsgd")
@@ -44,10 +44,10 @@ def read_answer(study):
     """Return the opening and the stored verdict, after checking that they agree."""
     lead = study.selected.overview.lead
     (record,) = json.loads(to_json([study], ""))["studies"][0]["winners"]
-    assert ("statistically significant" in lead) == record["speedup_is_significant"]
-    assert (" tie" in lead) == bool(record["tied"])
-    assert ("times as fast" in lead) == bool(record["speedup"])
-    assert not record["speedup"] or f"{format_number(record['speedup'])} times" in lead
+    result = record["result"]
+    assert (" wins;" in lead) == bool(result["winner"])
+    assert ("times as fast" in lead) == bool(result["speedup"])
+    assert not result["speedup"] or f" {format_ratio(result['speedup'])} " in lead
     assert all(doubt in lead for doubt in record["doubts"])
     return lead, record
 
@@ -67,6 +67,7 @@ def test_a_lost_trace_is_named_and_decides_nothing(intact, damage, kind, tmp_pat
 
     lead, after = read_answer(read_report(folder).studies[0])
     assert after["certainty"] != "significant"
+    assert not after["result"]["winner"]
     assert not after["speedup_is_significant"]
     # Without a seed of AD-PSGD, both all-reduces are ranked on the other seeds.
     rivals = KINDS[:2] if kind == "adpsgd" else [before["rival"]]

@@ -67,7 +67,7 @@ def test_the_details_give_the_margin_and_the_causes_of_each_column(sweep):
     columns = [note.text for note in sweep.overview.notes[-6:]]
     assert "AD-PSGD needed 1.60 times as many samples" in columns[0]
     assert columns[-1].startswith(
-        "On 4 nodes with one rank 4 times slower, DASGD is fastest, 2.00 times"
+        "On 4 nodes with one rank 4\N{MULTIPLICATION SIGN} slower: DASGD ahead;"
     )
     assert "all-reduce and AD-PSGD waited 50 % of the time for rank 0" in columns[-1]
 
@@ -82,10 +82,10 @@ def test_every_format_has_the_answer_then_times_then_causes_then_each_caveat_onc
     study = make_sweep(disturbance=Disturbance(0.9, 0.9, "other processes"))
     parts = [
         "Trained",
+        "unreliable",
         "seconds to target",
-        "do not rely on this",
+        "Why",
         "Next",
-        "Key",
         "Do not rely on this",
     ]
     brief, *full = texts_of(study)
@@ -123,10 +123,10 @@ def test_short_report_fits_its_width(sweep, columns, name):
 @pytest.mark.parametrize(
     ("times", "words"),
     [
-        ((1.0, 1.0), "tie as the fastest, all-reduce at"),
-        ((1.0, None), "misses the target"),
+        ((1.0, 1.0), ": tie;"),
+        ((1.0, None), "SGP is > 50.0 times"),
         ((1.0, "diverged"), "all-reduce diverged at an untuned learning rate"),
-        ((1.0, "crashed"), "no other result to compare"),
+        ((1.0, "crashed"), "trials of all-reduce failed"),
         ((None, None), "no algorithm reaches the target"),
     ],
 )

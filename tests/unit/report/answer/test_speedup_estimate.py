@@ -6,7 +6,12 @@ from math import exp, hypot, sqrt
 
 import pytest
 
-from dsgd_bench.analysis.decision.estimate import MACHINE_ERROR, list_candidates
+from dsgd_bench.analysis.decision.estimate import (
+    MACHINE_ERROR,
+    Obstacle,
+    list_candidates,
+)
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.analysis.metrics.run_record import StalenessMetrics, TrafficMetrics
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs.report_verdicts import (
@@ -97,7 +102,8 @@ def test_only_rows_near_all_reduce_and_the_fastest_row_are_simulated():
 
     assert list_kinds(allreduce=1.0, sgp=1.1, dasgd=1.2) == {"allreduce", "sgp"}
     assert list_kinds(allreduce=2.0, sgp=1.0, dasgd=1.5) == {"allreduce", "sgp"}
-    assert not list_kinds(allreduce=1.0, sgp=1.2, independent=1.0)
+    far = {"sgp": 1.2, "adpsgd": 1.3, "dasgd": 1.4, "independent": 1.0}
+    assert list_kinds(allreduce=1.0, **far) == {"allreduce", "sgp", "adpsgd"}
     assert not list_kinds(allreduce=None, sgp=1.0)
 
 
@@ -119,3 +125,93 @@ def test_a_row_without_seeds_leaves_no_estimate():
     assert single_verdict([replace(run, seed_record=None)], baseline).estimate is None
     blocked = replace(run, seed_record=SeedRecord(obstacle="it is large"))
     assert single_verdict([blocked], baseline).estimate.reason == "it is large"
+
+
+def test_an_obstacle_outranks_a_deferred_simulation():
+    records = SeedRecord(obstacle="of a plug-in"), SeedRecord(is_deferred=True)
+    runs = *make_row("sgp", 1.0), *make_row("allreduce", 2.0)
+    pairs = zip(runs, records, strict=True)
+    verdict = single_verdict([replace(run, seed_record=x) for run, x in pairs])
+    assert verdict.estimate.reason == "of a plug-in"
+    assert verdict.result.remedy == "confirm"
+
+
+def slow_down_later(run, factor):
+    """Return a run whose samples take longer on average than until its target."""
+    return replace(
+        run, times=replace(run.times, per_epoch=factor * run.times.per_epoch)
+    )
+
+
+@pytest.mark.parametrize("late", ["sgp", "allreduce"])
+@pytest.mark.parametrize("factor", [1.12, 1.2, 1.3, 3.0])
+def test_a_slowdown_after_the_target_gives_nobody_a_speedup(late, factor):
+    runs = *make_row("sgp", 1.0), *make_row("allreduce", 1.0)
+    estimate = single_verdict(
+        [slow_down_later(x, factor) if x.trial.algorithm == late else x for x in runs]
+    ).estimate
+    if factor > 1.25:
+        assert estimate.obstacle is Obstacle.PACE
+    else:
+        assert estimate.speedup == pytest.approx(1.0)
+
+
+def disturb(runs, lost):
+    times = replace(runs[0].times, disturbance=Disturbance(lost, lost, "steal"))
+    return [replace(runs[0], times=times)]
+
+
+@pytest.mark.parametrize(("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")])
+@pytest.mark.parametrize(("lost", "wins"), [(0.11, True), (0.17, False)])
+def test_a_win_must_survive_the_disturbance_of_the_loser(fast, slow, lost, wins):
+    verdict = single_verdict(make_row(fast, 1.0), disturb(make_row(slow, 1.3), lost))
+    assert bool(verdict.result.winner) == wins
+    if wins:
+        low, high = verdict.result.interval
+        quiet = (1.3 * (1 - lost)) ** (1 if fast == "sgp" else -1)
+        assert low < quiet < high
+    else:
+        assert verdict.estimate.obstacle is Obstacle.DISTURBED
+
+
+def test_a_disturbance_among_the_rivals_keeps_their_win():
+    rivals = make_row("dasgd", 1.0, 1.1), disturb(make_row("adpsgd", 1.03), 0.11)
+    verdict = single_verdict(*rivals, make_row("allreduce", 1.4))
+    assert verdict.doubts
+    assert verdict.result.winner.algorithm == "adpsgd"
+
+
+@pytest.mark.parametrize(
+    ("kind", "shards", "is_kept"),
+    [
+        ("sgp", "even", True),
+        ("sgp", "dirichlet", False),
+        ("diloco", "even", False),
+        ("easgd", "even", False),
+    ],
+)
+def test_the_wrong_seeds_of_format_1_are_simulated_again(kind, shards, is_kept):
+    runs = (
+        *make_row(kind, 1.0, dsgd_format=1),
+        *make_row("allreduce", 2.0, dsgd_format=1),
+    )
+    trials = (
+        replace(x.trial, factors={**x.trial.factors, "problem.shards.by": shards})
+        for x in runs
+    )
+    verdict = single_verdict(
+        [replace(x, trial=y) for x, y in zip(runs, trials, strict=True)]
+    )
+    assert (verdict.estimate is not None) == is_kept
+
+
+def test_a_confirmed_leader_of_the_estimate_outranks_a_luckier_run():
+    pair = make_runs("sgp", *[1.0] * 7), make_runs("allreduce", *[2.0] * 7)
+    stored = store_confirmation("sgp", "allreduce")
+    verdict = single_verdict(
+        *map(with_seeds, pair), make_row("dasgd", 0.95), stored=stored
+    )
+    assert (verdict.result.winner.algorithm, verdict.result.basis) == (
+        "sgp",
+        "new seeds",
+    )

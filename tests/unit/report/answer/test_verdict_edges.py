@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dsgd_bench.analysis.decision.verdict import Certainty
-from dsgd_bench.report.answer.lead import join_algorithms
+from dsgd_bench.report.answer.notes import join_algorithms
 from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
 from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
@@ -81,22 +81,14 @@ def test_the_row_with_the_lowest_loss_is_named_if_all_miss():
     assert verdict.sentence.endswith("ends with the lowest loss, 0.600.")
 
 
-def test_a_lead_that_is_significant_over_all_reduce_alone_says_so():
-    rows = make_steady("sgp", 1.0), make_steady("allreduce", 2.0)
+@pytest.mark.parametrize(
+    ("first", "second", "outcome"),
+    [("sgp", "allreduce", "win"), ("allreduce", "sgp", "ahead")],
+)
+def test_only_all_reduce_must_beat_every_row_to_win(first, second, outcome):
+    rows = make_steady(first, 1.0), make_steady(second, 2.0)
     mixed = make_runs("dasgd", *[0.9, 3.0, 3.0] * 4)
-    assert answer(*rows, mixed).lead.endswith("but the lead over DASGD is not.")
-
-
-def test_the_largest_gain_comes_first_and_a_third_is_only_named():
-    rows = []
-    for factor, seconds in (2.0, 1.5), (3.0, 3.0), (4.0, 2.0), (5.0, 0.5):
-        rows.append(make_runs("sgp", 1.0, factor=factor))
-        rows.append(make_runs("allreduce", seconds, factor=factor))
-    first, second, third, fourth = answer(*rows).lead.split(". ")
-    assert "3 times slower, SGP is fastest, 3.00 times" in first
-    assert "4 times slower, SGP is 2.00 times" in second
-    assert third == "Also ahead: SGP with one rank 2 times slower"
-    assert fourth.startswith("With one rank 5 times slower, nothing clearly beats")
+    assert single_verdict(*rows, mixed).result.outcome == outcome
 
 
 def test_the_largest_estimate_comes_first():
@@ -104,14 +96,17 @@ def test_the_largest_estimate_comes_first():
     for factor, seconds in (2.0, 1.5), (3.0, 3.0):
         rows.append(with_seeds(make_runs("sgp", 1.0, factor=factor)))
         rows.append(with_seeds(make_runs("allreduce", seconds, factor=factor)))
-    lead = answer(*rows).lead
-    assert lead.index("SGP is 3.00 (") < lead.index("and SGP 1.50 (")
+    assert note(answer(*rows), "Why") == (
+        f"With one rank 3{TIMES} slower, SGP has 3.00 times the throughput, for 1.00"
+        f" times the samples. With one rank 2{TIMES} slower, the factors are 1.50"
+        " and 1.00."
+    )
 
 
 @pytest.mark.parametrize(("seconds", "is_slower"), [(2.1, False), (2.4, True)])
 def test_more_nodes_are_slower_only_by_over_a_tenth(seconds, is_slower):
     small, large = make_runs("sgp", 2.0), make_runs("sgp", seconds)
-    lead = answer(on_nodes(2, small), on_nodes(8, large)).lead
+    lead = note(answer(on_nodes(2, small), on_nodes(8, large)), "Scaling")
     assert ("at best 2.40 s on 8, against 2.00 s on 2" in lead) == is_slower
     assert ("More nodes are slower" in lead) == is_slower
 

@@ -46,6 +46,6 @@ def test_one_stripe_per_algorithm_and_slowdown(studies):
     drawn: Any = blocked_time.plot_blocked_time(studies[0].configs)
     panels = [axes for axes in drawn.axes if axes.images]
     titles = [axes.get_title() for axes in panels]
-    assert titles == ["no slowdown", "10x on rank 0"]
+    assert titles == ["no slowdown", "one rank 10\N{MULTIPLICATION SIGN} slower"]
     assert [len(axes.images) for axes in panels] == [len(KINDS)] * 2
     assert blocked_time.has_data(studies[0].configs)

@@ -32,7 +32,7 @@ def test_loss_csv_contains_every_run(studies, rows):
 def test_every_figure_has_a_csv_with_named_columns(studies):
     planned = [*registry.plan_figures(studies, registry.Path())]
     assert {plan.kind for plan in planned} == {
-        *("overview", "convergence", "straggler", "staleness"),
+        *("why", "ranks", "overview", "convergence", "straggler", "staleness"),
         *("loss", "slowdown", "time", "blocked"),
     }
     for plan in planned:

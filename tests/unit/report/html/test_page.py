@@ -34,9 +34,9 @@ def test_verdicts_precede_figure_warnings_and_tables():
     assert_order(
         body,
         "<dt>Trained",
-        "seconds to target",
-        toy.overview.lead,
+        f'<a href="#{toy.overview.result_trials[0]}">',
         'alt="the loss"',
+        "seconds to target",
         toy.warnings[0].text,
         "<table>",
         "do not reproduce the papers",
@@ -64,7 +64,7 @@ def test_a_study_with_a_target_folds_its_other_tables_and_figures(target):
 def test_the_table_of_times_names_each_condition_once_above_its_sizes():
     runs = [*make_runs(factors=(1.0,), ranks=2), *make_runs(factors=(1.0, 10.0))]
     headings = re.findall(r'colspan="(\d)">([^<]*)', page_body(make_study(runs)))
-    slowed = "1", "one rank 10 times slower"
+    slowed = "1", "one rank 10\N{MULTIPLICATION SIGN} slower"
     assert headings[1:3] == [("1", "no slowdown"), slowed]
     assert headings[4:] == [("2", "no slowdown"), slowed]
 
@@ -78,7 +78,7 @@ def test_control_warning_precedes_all_studies():
     )
     assert page_body(needless).count(warning) == 1
     notebook = html.unescape(page.render_summary([needless]))
-    assert_order(notebook, warning, needless.overview.lead, "<table>")
+    assert_order(notebook, warning, "best rival", "<table>")
 
 
 @pytest.mark.parametrize("outcome", [HOLDS, FAILS])

@@ -114,4 +114,4 @@ def test_crashed_trial_has_settings_and_reason(cards):
         "",
         "",
     )
-    assert "factor = 10.0" in card.settings
+    assert tomllib.loads(card.settings)["slowdown"]["factor"] == 10.0

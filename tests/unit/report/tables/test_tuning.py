@@ -15,7 +15,16 @@ def test_shows_gain_effort_and_near_best_rates():
     (section,) = supplementary.sections([straggler_study()])
     assert section.table.block_starts == (2,)
     assert section.table.cells[2] == (
-        *("4x on rank 0", "localsgd", "2.00", "1.00", "2.00", "12", "1", "30"),
+        *(
+            "one rank 4\N{MULTIPLICATION SIGN} slower",
+            "localsgd",
+            "2.00",
+            "1.00",
+            "2.00",
+            "12",
+            "1",
+            "30",
+        ),
         *("0.1\N{EN DASH}0.2", "lr 0.1, every 32"),
     )
 

@@ -35,6 +35,7 @@ def build_trial(kind, *changes):
     [
         *("allreduce", "sgp", "osgp", "adpsgd", "adpsgd-shared", "dasgd"),
         "odsgd-colocated",
+        "easgd study.budget.steps=120",
         "sgp compute.accumulation=2",
         "sgp optimizer.clip=1.2",
         "sgp optimizer.weight_decay=0.01",
