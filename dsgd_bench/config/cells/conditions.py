@@ -62,7 +62,7 @@ class FurtherConditions(NamedTuple):
     base: Literal["undisturbed", "links", "added"]
 
     @property
-    def count(self) -> int:
+    def named_count(self) -> int:
         """The number of conditions that the study names."""
         if self.large is None:
             return len(self.named)
@@ -95,7 +95,7 @@ class FurtherConditions(NamedTuple):
 
     def _is_base(self, plain: Trial) -> bool:
         if self.base == "links":
-            return plain.slowdown.kind == "none"
+            return bool(plain.slowdown.kind == "none")
         return is_undisturbed(plain)
 
     def _derive_large_messages(
@@ -210,7 +210,7 @@ def read_further(tables: Table) -> FurtherConditions:
         is_frozen=not protocols.takes_additions(tables),
         base="undisturbed",
     )
-    return further._replace(base=_find_base(tables)) if further.count else further
+    return further._replace(base=_find_base(tables)) if further.named_count else further
 
 
 def _find_base(tables: Table) -> Literal["undisturbed", "links", "added"]:

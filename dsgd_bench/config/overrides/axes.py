@@ -14,7 +14,13 @@ from dsgd_bench.config import sweep
 from dsgd_bench.config.cells.conditions import CONDITIONS, LARGE_MESSAGES
 from dsgd_bench.config.cells.forms import FORMS
 from dsgd_bench.config.overrides import slowdown_names
-from dsgd_bench.config.overrides.slowdown_names import DELAYS, LARGE, NONE
+from dsgd_bench.config.overrides.slowdown_names import (
+    DELAYS,
+    LARGE,
+    NONE,
+    RANDOM_DELAYS,
+    STRAGGLER,
+)
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
@@ -23,10 +29,6 @@ from dsgd_bench.spec import schema
 from dsgd_bench.spec.trial import SlowdownSpec
 
 AXES = "axes"
-
-STRAGGLER: Table = {"kind": "constant", "ranks": [0]}
-RANDOM_DELAYS: Table = {"kind": "heavy-tailed", "factor": 2, "alpha": 3.0}
-"""The slowdowns of a study that has no table of that kind."""
 
 MIN_LONG_FACTOR = 10
 """Factor from which a straggler runs only at the largest size."""

@@ -30,6 +30,10 @@ KEYWORDS = {
 }
 """The keywords by their folded names, including those that an answer prints."""
 
+STRAGGLER: Table = {"kind": "constant", "ranks": [0]}
+RANDOM_DELAYS: Table = {"kind": "heavy-tailed", "factor": 2, "alpha": 3.0}
+"""The slowdowns of a study that has no table of that kind."""
+
 MAX_NAME_PARTS = 4
 """The most parts into which the command line's commas split a printed name."""
 
@@ -81,6 +85,7 @@ def read_names(
         If a name is unknown, or its number is out of range.
     """
     selection, own = Selection(), _name_tables(slowdowns)
+    slows_several = any(re.match(r"\w+ ranks .* slower", name) for name in own)
     start = 0
     while start < len(names):
         name, count = _join_parts(names[start : start + MAX_NAME_PARTS], own)
@@ -89,7 +94,9 @@ def read_names(
             selection.conditions.add(name)
         elif keyword := KEYWORDS.get(schema.fold_name(name)):
             selection.keywords.add(keyword)
-        elif name in own and not _PRINTED_FACTOR.fullmatch(name):  # as for "4x"
+        elif (match := _PRINTED_FACTOR.fullmatch(name)) and slows_several:
+            selection.tables += own.get(name, [STRAGGLER | {"factor": float(match[1])}])
+        elif name in own and not match:  # one rank's factor counts as "4x" does
             selection.tables += own[name]
         elif not (_add_slowdown(selection, name) or _add_rate(selection, name)):
             factor_name = f"{name.lstrip('xX')}x"

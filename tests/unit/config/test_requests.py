@@ -199,6 +199,9 @@ def test_a_printed_name_selects_a_slowdown_of_the_study():
     study = read_study(STUDY | {"slowdown": own}, {"axes.slowdowns": names})
     found = {(t.slowdown.factor, t.slowdown.links.bandwidth) for t in study.trials}
     assert found == {(4, 1e8)}
+    names = ["one rank 4 times slower"]
+    study = read_study(STUDY | {"slowdown": own}, {"axes.slowdowns": names})
+    assert {(t.slowdown.factor, t.slowdown.ranks) for t in study.trials} == {(4, (0,))}
 
 
 @pytest.mark.parametrize(
