@@ -21,10 +21,13 @@ function sortBy(head) {
   head.ariaSort = down ? "descending" : "ascending";
 }
 
+// Keyboards have no multiplication sign, so that "10x" must find it too.
+const normalize = (text) => text.toLowerCase().replaceAll("\u00d7", "x");
+
 function filterBy(field, items) {
-  const words = field.value.toLowerCase().split(/\s+/);
+  const words = normalize(field.value).split(/\s+/);
   for (const item of items) {
-    const text = item.textContent.toLowerCase();
+    const text = normalize(item.textContent);
     item.hidden = !words.every((word) => text.includes(word));
   }
 }

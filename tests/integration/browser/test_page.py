@@ -238,11 +238,11 @@ def test_expanded_trial_fits_a_phone(visit):
     assert needed <= room
 
 
-def test_trials_are_filtered_by_their_settings(visit):
+def test_trials_are_filtered_by_their_names(visit):
     shown = visit("""
         const trials = page.querySelector(".trials");
         const field = trials.querySelector("input");
-        field.value = 'kind = "sgp" 10x';
+        field.value = "sgp, 10x";
         field.dispatchEvent(new view.Event("input"));
         return [...trials.querySelectorAll("details")]
           .filter((trial) => !trial.hidden)
@@ -262,7 +262,7 @@ def test_rows_and_trials_link_to_each_other(visit, width):
         const rows = table.closest(".scroll").previousElementSibling;
         head.querySelector("button").click();
         filter(rows, "adpsgd 10x");
-        filter(page.querySelector(".trials input"), 'kind = "sgp"');
+        filter(page.querySelector(".trials input"), "sgp,");
         const row = [...table.tBodies[0].rows].find((row) => !row.hidden);
         const [point, there] = await follow(row.querySelector("a"));
         const trials = [...point.querySelectorAll("details")];
@@ -355,7 +355,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):
         assert name == verdict.winner.algorithm
         assert time.startswith(format_number(verdict.seconds))
-    assert conditions[0] == f'"{study.verdicts[0].condition}"'
+    assert conditions[0] == f'"{study.verdicts[0].place}"'
 
 
 def test_link_below_the_verdicts_leads_to_the_warnings(visit):
@@ -364,7 +364,7 @@ def test_link_below_the_verdicts_leads_to_the_warnings(visit):
         + """
         const failures = page.querySelector("[id^=verification] input");
         filter(failures, "adpsgd");
-        const [target, arrived] = await follow(page.querySelector(".verdicts a"));
+        const [target, arrived] = await follow(page.querySelector(".verdicts .note a"));
         return [target.querySelector("h3").textContent, arrived];"""
     )
     assert (title, arrived) == ("Verification", True)
