@@ -82,7 +82,7 @@ def test_dollar_signs_in_labels_are_not_mathtext(tmp_path):
     assert any(path.suffix == ".png" for path in result.files)
 
 
-FIGURE_COUNT = 7
+FIGURE_COUNT = 9
 
 MATPLOTLIB_SETTINGS = {
     "LaTeX": b"text.usetex: True\n",
