@@ -79,3 +79,15 @@ def test_mean_delays_name_their_columns():
         "random delays (mean 20 %)",
         "random delays (mean 100 %)",
     }
+
+
+def test_a_sweep_of_optimizers_appends_the_columns_of_their_pilots():
+    written = "optimizer.lr=0.02", "study.reference_ranks=2", "tune.pilot=true"
+    changes = *written, "tune.reuse=sweep-2", "optimizer.kind=sgd,adam"
+    summary = simulate(*(f"--set={change}" for change in changes))
+    assert {point["algorithm"] for point in summary["points"]} == {
+        "allreduce, sgd",
+        "allreduce, adam",
+    }
+    header = (FOLDER / "summary.csv").read_text().splitlines()[0].split(",")
+    assert header.index("optimizer.momentum") > header.index("standing")

@@ -62,7 +62,7 @@ def test_a_command_and_python_prepare_the_same_trials(line, tmp_path, monkeypatc
     for name, kind in TEMPLATES.items():
         if name in line:
             if kind == "workload":
-                pytest.importorskip("torch")
+                pytest.importorskip("torch", reason="a workload needs PyTorch")
             assert dispatch.main(["new", kind, name]) == 0
     if "--size large" in line:  # its images would be downloaded
         words += ["--set=problem.data=generated", "--set=problem.samples=2000"]

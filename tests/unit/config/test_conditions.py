@@ -1,7 +1,10 @@
 """Conditions have names, and a cell's forms and sources follow from its own facts."""
 
 import pytest
+from msgspec import structs
 
+from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import problem_parts, throttle
 from dsgd_bench.config.identity import trial_id
@@ -257,3 +260,15 @@ def test_optimizers_share_one_pilot_and_its_target():
     trials = apply_record(study, PilotRecord(0.5, 0.2, 1000)).trials
     found = {(trial.optimizer.kind, trial.measure.target_loss) for trial in trials}
     assert found == {("sgd", 0.5), ("adamw", 0.5)}
+
+
+def test_optimizers_with_two_targets_are_not_ranked_together():
+    """Release 0.11.0 stored such trials, each optimizer as a part of its own."""
+    trials = []
+    for index, (kind, loss) in enumerate([("sgd", 0.1), ("adam", 0.3)]):
+        changes = f"optimizer.kind={kind}", f"measure.target.loss={loss}"
+        study = read_sweep("slowdown.kind=none", "algorithm.kind=sgp", *changes)
+        (trial,) = study.trials
+        cell = structs.replace(trial.cell, problem=index)
+        trials.append(trial_info(structs.replace(trial, cell=cell), "sweep"))
+    assert "measure.target.loss" in labels.varying_fixed_keys(trials)

@@ -6,7 +6,9 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec
+from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, SlowLinksSpec
+from dsgd_bench.tools.replay import whatif
+from dsgd_bench.tools.replay.recorded_run import RecordedRun
 from dsgd_bench.tools.replay.whatif import analyze_run, permit_plugins
 from tests.support.runs.replay_runs import make_trial, simulate_trial
 
@@ -51,3 +53,11 @@ def test_rejects_a_plugin_whose_source_is_not_in_the_trace(results):
     trace.trial = structs.replace(trace.trial, algorithm=AlgorithmSpec("mine@0123abcd"))
     with pytest.raises(ConfigError, match="lacks the source of the plug-in mine@"):
         permit_plugins(trace, run_plugins=True)
+
+
+@pytest.mark.parametrize("is_fitted", [False, True])
+def test_a_throttle_has_no_cost_beside_a_network_fitted_to_it(is_fitted, tmp_path):
+    throttle = SlowdownSpec(links=SlowLinksSpec(bandwidth=1e6))
+    recorded = RecordedRun(simulate_trial(tmp_path, make_trial("allreduce", throttle)))
+    causes = dict(whatif._candidate_causes(recorded, is_fitted=is_fitted))
+    assert ("slow all links 1 Mbit/s" in causes) != is_fitted
