@@ -160,7 +160,8 @@ def _list_remedies(
         samples = max(1, reference.budget.samples // BUDGET_DIVISOR)
         change = f"study.budget.samples={samples}"
         yield Remedy(f"--set {change}", [change], "a quarter of the training")
-    if not 0 < reference.measure.sample <= SMALL_SAMPLE:
+    is_limited = open_keys and is_workload(part)  # by its pilot
+    if not (is_limited or 0 < reference.measure.sample <= SMALL_SAMPLE):
         change = f"measure.sample={SMALL_SAMPLE}"
         yield Remedy(f"--set {change}", [change], "noisier losses")
     if not any(x.startswith(("axes.algorithms", "algorithm.kind")) for x in given):

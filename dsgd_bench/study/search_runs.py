@@ -1,4 +1,4 @@
-"""The seeds of searches and pilots, and their runs on MPI, which leave no trace."""
+"""The seeds of searches and pilots, and the runs of ``tune`` on MPI."""
 
 import shutil
 from collections.abc import Iterator

@@ -30,7 +30,7 @@ WITHOUT_PILOT = (
     ids=["run", "simulate"],
 )
 def test_the_sweep_of_the_workload_has_a_winner(name, options, dsgd_bench, tmp_path):
-    (workload,) = code_blocks(PAGE, "python")
+    workload = "\n\n".join(code_blocks(PAGE, "python"))
     (tmp_path / "model.py").write_text(workload)
     (words,) = (x for x in commands(PAGE) if x[0] == name and "--workload" in x)
     process = dsgd_bench(*words, *REDUCED, *options)
