@@ -117,7 +117,8 @@ def render_text(table: ReportTable, width: int) -> list[str]:
     for index, name in enumerate(names):
         widths[index] = max(widths[index], min(len(name), MIN_HEADING_COLUMNS))
     for _ in range(sum(widths) + len(GAP) * (len(widths) - 1) - width):
-        widths[widths.index(max(widths))] -= 1
+        is_spare = widths[-1] > MIN_HEADING_COLUMNS  # a speedup's remarks wrap best
+        widths[-1 if is_spare else widths.index(max(widths))] -= 1
 
     lines = []
     for row in names, *cells:
