@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 COMMAND = re.compile(r"dsgd-bench ((?:run|simulate|plan|submit) sweep\b[^`|#\n]*)")
 
-TEMPLATES = {"model.py": "workload", "lazy.py": "algorithm"}
+TEMPLATES = {"model.py": "workload", "train.py": "workload", "lazy.py": "algorithm"}
 
 
 class PreparedError(Exception):
