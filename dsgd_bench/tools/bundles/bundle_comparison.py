@@ -294,12 +294,23 @@ class ReportComparison:
         for number, (old, new) in enumerate(pairs, 1):
             # A label that belongs to another row is misplaced, not reworded.
             same = old == new or (_same_numbers(old, new) and old not in column.cells)
+            if not (same or self.same_code) and column.header == "slowdown":
+                same = self._is_label_of(old, new)
             row = [item.cells[number - 1] for item in table]
             cell = f"{location}, row {number}, {column.header}"
             if not same and self._may_change(column.header):
                 self.changed_verdicts.append(_describe_change(cell, old, new))
             else:
                 self._record_value(cell, old, new, same=same, row=row)
+
+    def _is_label_of(self, label: str, name: str) -> bool:
+        """Return whether an earlier version showed a condition's slowdown so."""
+        return any(
+            config.condition_name == name
+            and _same_numbers(label, config.trial.slowdown)
+            for study in self.studies
+            for config in study.configs
+        )
 
 
 def _describe_change(location: str, stored: object, value: object) -> str:
