@@ -18,6 +18,9 @@ from dsgd_bench.slowdowns.kinds import NoSlowdown
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.trial import SlowdownSpec, SlowLinksSpec
 
+SWEEP_MEAN_DELAY = " (mean 50 %)"
+"""The size that a sweep's random delays have unless their name gives another."""
+
 NO_SLOWDOWN = NoSlowdown.display_name
 
 ACCUMULATION_PART = "accumulation "
@@ -251,8 +254,10 @@ def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
     names = {trial.slowdown: name_slowdown(trial) for trial in trials}
     used = list(names.values())
     for trial in {trial.slowdown: trial for trial in trials}.values():
-        if used.count(names[trial.slowdown]) > 1:
-            names[trial.slowdown] += naming.describe_mean_delay(_read_slowdown(trial))
+        mean = naming.describe_mean_delay(_read_slowdown(trial))
+        is_chosen = trial.factors.get("protocol") and mean != SWEEP_MEAN_DELAY
+        if is_chosen or used.count(names[trial.slowdown]) > 1:
+            names[trial.slowdown] += mean
     used = list(names.values())
     return {
         label: f"{name} ({label})" if used.count(name) > 1 else name

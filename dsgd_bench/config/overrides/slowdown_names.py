@@ -38,7 +38,10 @@ MAX_NAME_PARTS = 4
 """The most parts into which the command line's commas split a printed name."""
 
 _FACTOR = re.compile(r"(\d+(?:\.\d+)?)[xX\N{MULTIPLICATION SIGN}]")
-_PRINTED_FACTOR = re.compile(r"one rank (\d+(?:\.\d+)?) times slower", re.IGNORECASE)
+_PRINTED_FACTOR = re.compile(
+    r"one rank (\d+(?:\.\d+)?)(?: times|x) slower",
+    re.IGNORECASE,
+)
 _MEAN_DELAY = re.compile(
     r"(?:random )?delays(?: ?: ?| \(mean )(?P<mean>.*?)(?P<unit> ?%)?\)?", re.IGNORECASE
 )
@@ -90,6 +93,8 @@ def read_names(
     while start < len(names):
         name, count = _join_parts(names[start : start + MAX_NAME_PARTS], own)
         start += count
+        if name not in conditions:  # a column's heading abbreviates "times"
+            name = name.replace("\N{MULTIPLICATION SIGN} slower", " times slower")
         if name in conditions:
             selection.conditions.add(name)
         elif keyword := KEYWORDS.get(schema.fold_name(name)):
@@ -166,6 +171,7 @@ def _add_rate(selection: Selection, name: str) -> bool:
     """Add a link rate; return whether the name is one."""
     printed = _PRINTED_RATE.fullmatch(name)
     text = (printed["listed"] or printed["default"]) if printed else name
+    text = text.removesuffix(" links")  # as in a column's heading
     if not _RATE.fullmatch(text):
         return False
     try:
