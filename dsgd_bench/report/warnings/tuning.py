@@ -79,7 +79,7 @@ def check_unscaled_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     for sweep in find_size_sweeps(configs):
         rows: dict[str, list[ConfigSummary]] = {}
         for _, config in sweep.points:
-            if config.can_win and not config.group.tuning:
+            if config.can_win and not (config.group.tuning or config.has_pilot_rate):
                 rows.setdefault(config.algorithm, []).append(config)
         for row in rows.values():
             if _is_flat(row[0], row[-1]):

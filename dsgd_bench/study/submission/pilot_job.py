@@ -39,7 +39,9 @@ def build_group(
     ranks = largest.mpi_ranks if is_widest else due.run.mpi_ranks
     if ranks != largest.mpi_ranks:
         largest = structs.replace(largest, ranks=ranks, ranks_per_worker=1, nodes=0)
-    batch = structs.replace(submission.batch, array=1)
+    batch = submission.batch
+    if batch.array > 1:
+        batch = structs.replace(batch, array=1)
     cores = batch.cores_per_rank or submission.machine.threads_per_rank
     kept = [word for word in words if not word.startswith(f"{OPTION}=")]
     return TrialGroup((largest,), None, batch, cores, command=(*kept,), piloted=trials)

@@ -7,6 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dsgd_bench.batch.base import SubmitResponse
+from dsgd_bench.batch.registry import SYSTEMS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
@@ -183,6 +185,17 @@ def test_the_advised_command_costs_what_the_plan_says(study_with, capsys):
     output = capsys.readouterr().out
     assert f"per gradient: {after} GPU-hours" in output
     assert "cuts it" not in output
+
+
+def test_the_local_queue_gets_a_job_for_the_pilot_too(study_with, monkeypatch):
+    study_with()
+    monkeypatch.setattr(
+        type(SYSTEMS["local"]), "submit", lambda *_: SubmitResponse(job="7")
+    )
+    line = f"submit {SWEEP} --machine workstation --set study.ranks=2"
+    assert dispatch.main(shlex.split(line)) == 0
+    script = Path("results/sweep/jobs/0001-2-ranks-pilot/job.sh").read_text()
+    assert f"dsgd_bench {line} --pilot-job=" in script
 
 
 def test_submit_queues_one_job_for_the_pilot(study_with, tmp_path, monkeypatch, capsys):
