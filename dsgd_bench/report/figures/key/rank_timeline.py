@@ -10,6 +10,7 @@ from matplotlib.collections import PolyCollection
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 from dsgd_bench.report.answer import main_table
 from dsgd_bench.report.answer.grid import Column
@@ -43,10 +44,10 @@ CAPTION = (
 
 
 class Timeline(NamedTuple):
-    """The runs to show with their names and traces, and the window in seconds."""
+    """The runs to show with their rows and traces, and the window in seconds."""
 
     place: str
-    runs: list[tuple[str, RunMetrics, Path]]
+    runs: list[tuple[ConfigSummary, RunMetrics, Path]]
     start: float
     end: float
 
@@ -70,7 +71,7 @@ def choose_timeline(
         for config in filter(None, (result.baseline, result.rival)):
             run = config.group.first
             if run.trial.id in traces and run.times.per_step:
-                runs.append((config.name, run, traces[run.trial.id]))
+                runs.append((config, run, traces[run.trial.id]))
         if len(runs) == 2:
             start = START_FRACTION * min(time.seconds for time in result.times)
             window = STEPS * max(run.times.per_step or 0.0 for _, run, _ in runs)
@@ -106,7 +107,7 @@ def draw(timeline: Timeline, inches: float = 11.0) -> Figure:
     )
     used = set()
     panels = figure.subplots(len(timeline.runs), sharex=True)
-    for axes, (name, run, path) in zip(panels, timeline.runs, strict=True):
+    for axes, (config, run, path) in zip(panels, timeline.runs, strict=True):
         intervals = read_intervals(timeline, run, path)
         ranks = sorted({interval.rank for interval in intervals}) or [0]
         boxes, colors = [], []
@@ -118,7 +119,7 @@ def draw(timeline: Timeline, inches: float = 11.0) -> Figure:
         used.update(colors)
         axes.add_collection(PolyCollection(boxes, facecolors=colors, linewidths=0))
         axes.set_title(
-            textwrap.fill(f"{name}, o{timeline.place[1:]}", int(9.5 * inches))
+            textwrap.fill(f"{config.name}, o{timeline.place[1:]}", int(9.5 * inches))
         )
         axes.set_yticks([0, len(ranks) - 1], [str(ranks[0]), str(ranks[-1])])
         axes.set_ylabel("worker" if run.trial.ranks_per_worker > 1 else "rank")
@@ -139,10 +140,11 @@ def draw(timeline: Timeline, inches: float = 11.0) -> Figure:
 
 def records(timeline: Timeline) -> Iterator[Record]:
     """Yield every interval that is drawn."""
-    for name, run, path in timeline.runs:
+    for config, run, path in timeline.runs:
         for rank, span, start, end in read_intervals(timeline, run, path):
             yield {
-                FieldHeading("name"): name,
+                FieldHeading("name"): config.name,
+                FieldHeading("algorithm"): config.algorithm,
                 FieldHeading("trial_id"): run.trial.id,
                 FieldHeading("rank"): rank,
                 FieldHeading("category"): span,

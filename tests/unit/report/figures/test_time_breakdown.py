@@ -50,7 +50,7 @@ def test_a_bar_splits_the_time_by_the_workers_mean(slowed):
 
 def test_the_time_line_fills_its_window_for_each_rank(slowed):
     timeline = rank_timeline.choose_timeline(slowed.columns, slowed.traces)
-    assert [name for name, *_ in timeline.runs] == ["all-reduce", "AD-PSGD"]
+    assert [row.name for row, *_ in timeline.runs] == ["all-reduce", "AD-PSGD"]
     intervals = rank_timeline.read_intervals(timeline, *timeline.runs[0][1:])
     for rank in range(4):
         covered = sum(x.end - x.start for x in intervals if x.rank == rank)
