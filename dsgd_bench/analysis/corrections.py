@@ -48,6 +48,9 @@ SAFE_LIBFABRIC_SETTINGS = {
 }
 """Values with any of which libfabric's registrations cannot go stale."""
 
+OUTER_OPTIMIZERS = ("async-localsgd", "diloco", "noloco")
+"""Algorithms whose crossing the few evaluations of stacked seeds cannot find."""
+
 OVERLAPPING_KINDS = ("allreduce-bucketed", "odsgd-colocated", "overlap-localsgd")
 """The algorithms that use a non-blocking all-reduce whatever their settings."""
 

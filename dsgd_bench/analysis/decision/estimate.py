@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.aggregation import censored_time_to_target
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.corrections import OUTER_OPTIMIZERS
 from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     per_epoch,
@@ -185,7 +186,8 @@ def find_record(config: ConfigSummary) -> SeedRecord | None:
     trial = config.trial
     is_skewed = trial.factors.get("problem.shards.by", "even") != "even"
     is_elastic = trial.facts and "center" in trial.facts.traits
-    if (trial.is_all_reduce and is_skewed) or is_elastic or trial.algorithm == "diloco":
+    has_outer_steps = trial.algorithm in OUTER_OPTIMIZERS
+    if (trial.is_all_reduce and is_skewed) or is_elastic or has_outer_steps:
         # The seeds of format 1 have the wrong samples for these.
         records = [record for record in records if record.dsgd_format != 1]
     return max(records, key=lambda record: len(record.epochs), default=None)

@@ -10,6 +10,7 @@ from msgspec import structs
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
+from dsgd_bench.analysis.corrections import OUTER_OPTIMIZERS
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config import networks
 from dsgd_bench.config.cells import search_fit
@@ -45,9 +46,6 @@ EVALUATIONS = 10
 
 STACK_VECTORS = 5
 """Vectors of a rank beyond its algorithm's, for the evaluation and for messages."""
-
-OUTER_OPTIMIZERS = ("async-localsgd", "diloco", "noloco")
-"""Algorithms whose crossing the few evaluations of a stack cannot find."""
 
 
 class OutOfTime(Exception):  # noqa: N818 (it reports no fault)

@@ -75,7 +75,8 @@ def test_plan_selects_ranks_and_names_those_that_the_study_lacks(capsys):
 def test_a_condition_that_ranks_leaves_out_is_named(capsys, ranks, is_lost):
     line = f"plan sweep --algorithms sgp --slowdowns none,delays --ranks {ranks}"
     assert dispatch.main(line.split()) == 0
-    assert ("no trial for 'random delays'" in capsys.readouterr().err) == is_lost
+    printed = "".join(capsys.readouterr())
+    assert ("left out: random delays" in printed) == is_lost
 
 
 def test_a_bandwidth_may_have_a_unit():

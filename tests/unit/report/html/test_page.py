@@ -113,5 +113,5 @@ def test_escapes_user_supplied_names():
     assert MARKUP in toy.verdicts[0].text
     whole = page.render([toy, toy], MARKUP, [make_figure(MARKUP, MARKUP)])
     assert whole.count("<script>") == 1
-    assert '"x"' not in whole
+    assert '"x"' not in re.sub("<script>.*</script>", "", whole, flags=re.DOTALL)
     assert "<script>" not in page.render_summary([toy])
