@@ -154,8 +154,8 @@ def _run_launched_trial(
     watchdog: Watchdog,
     planned_nodes: int,
 ) -> None:
-    work = partial(run_trial, fabric, job, folder, print_evaluation_progress, watchdog)
-    run_or_abort(fabric, folder, partial(work, planned_nodes=planned_nodes))
+    arguments = fabric, job, folder, print_evaluation_progress, watchdog, planned_nodes
+    run_or_abort(fabric, folder, partial(run_trial, *arguments))
 
 
 def _run_series(
