@@ -116,6 +116,8 @@ BESIDE_SWEEP = (
     "unit/study/submission",
     "unit/study/test_allocation.py",
     "unit/study/test_countdown.py",
+    "unit/study/test_durations.py",
+    "unit/study/test_gpu_fit.py",
     "unit/study/test_plugin_checks.py",
     "unit/study/test_process_count.py",
     "unit/trace/test_run_lengths.py",
