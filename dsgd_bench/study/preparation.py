@@ -30,7 +30,7 @@ class Site:
     machine : Machine
         The machine file's description.
     nodes_of : str
-        Whose nodes run the study: those of the enclosing ``job`` or of this host, of a
+        The study's nodes: those of the enclosing ``job`` or of this host, of a
         new job on the ``machine``, or of a simulated ``network``.
     rank_nodes : sequence of str
         The node of each rank, inside an MPI job.

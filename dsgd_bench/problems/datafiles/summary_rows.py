@@ -55,7 +55,7 @@ MAX_LISTED_ROWS = 4
 
 @dataclass(frozen=True)
 class SummaryRows:
-    """The indices of the rows that are not samples, and what to tell the user.
+    """The indices of the rows that are not samples, and the notes on them.
 
     `has_doubt` says whether a row stays although it resembles a summary.
     """

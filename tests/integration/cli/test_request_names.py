@@ -1,4 +1,4 @@
-"""An answer names what took effect, and what was left out."""
+"""Names of the applied settings and of the omitted requests in an answer."""
 
 import csv
 import json
