@@ -1,7 +1,8 @@
-"""Aggregation of traces into per-run rows and of rows into per-configuration groups.
+"""Aggregation of traces into runs, and of runs into per-configuration groups.
 
-A *row* summarizes one run. A *group* holds the runs of one configuration, which differ
-only in repeat and seed. Failed runs remain in their group and are counted.
+A *run* is the measurements of one finished trial, a `RunMetrics`. A *group* holds the
+runs of one configuration, which differ only in repeat and seed. Failed runs remain in
+their group and are counted.
 """
 
 import dataclasses
@@ -63,30 +64,30 @@ class RunGroup:
 
     Attributes
     ----------
-    rows : tuple of RunMetrics
+    runs : tuple of RunMetrics
         All runs, including failed ones, sorted by repeat.
     """
 
-    rows: tuple[RunMetrics, ...]
+    runs: tuple[RunMetrics, ...]
 
     @property
     def first(self) -> RunMetrics:
         """The first run, whose settings and labels represent the group."""
-        return self.rows[0]
+        return self.runs[0]
 
     @property
     def seeds(self) -> set[int]:
         """The seeds of the runs."""
-        return {row.trial.seed for row in self.rows}
+        return {run.trial.seed for run in self.runs}
 
     def at_first_crossing(self) -> "RunGroup":
         """Return the group with its times to target read at the first crossing."""
-        return RunGroup(tuple(row.at_first_crossing() for row in self.rows))
+        return RunGroup(tuple(run.at_first_crossing() for run in self.runs))
 
     @property
     def nodes(self) -> int:
         """Number of real or simulated nodes of the runs; 0 if it is unknown."""
-        return max(row.trial.nodes for row in self.rows)
+        return max(run.trial.nodes for run in self.runs)
 
     @property
     def tuning(self) -> "SearchRecord | None":
@@ -97,12 +98,12 @@ class RunGroup:
     @property
     def reached(self) -> int:
         """Number of runs that met the target."""
-        return sum(row.reached for row in self.rows)
+        return sum(run.reached for run in self.runs)
 
     @property
     def statuses(self) -> Counter[str]:
         """Number of runs with each status."""
-        return Counter(row.status for row in self.rows)
+        return Counter(run.status for run in self.runs)
 
     @property
     def times(self) -> tuple[float, ...]:
@@ -112,7 +113,7 @@ class RunGroup:
     @property
     def time_to_target(self) -> Estimate | None:
         """The median in seconds, with misses as infinite; None if no run met it."""
-        times = map(censored_time_to_target, self.rows)
+        times = map(censored_time_to_target, self.runs)
         ends = [time.seconds for time in times if time and not time.done]
         return censored_estimate(self.times, ends)
 
@@ -125,31 +126,31 @@ class RunGroup:
     def shares(self) -> dict[str, float]:
         """Each span's fraction of the workers' time, pooled over all runs."""
         total: Counter[str] = Counter()
-        for row in self.rows:
-            total.update(dict(row.times.steady_seconds or row.times.seconds))
+        for run in self.runs:
+            total.update(dict(run.times.steady_seconds or run.times.seconds))
         return span_fractions(total)
 
     @property
     def goodput_shares(self) -> dict[str, float]:
         """The mean of each of `goodput.PARTS` over the runs; empty without failures."""
-        runs = [row.failures.shares for row in self.rows if row.failures]
+        runs = [run.failures.shares for run in self.runs if run.failures]
         parts = goodput.PARTS if runs else ()
         return {part: fmean(shares[part] for shares in runs) for part in parts}
 
     def values(self, metric: Metric) -> tuple[float, ...]:
         """Return the values of a metric for the runs that have it."""
-        values = (metric(row) for row in self.rows)
+        values = (metric(run) for run in self.runs)
         return tuple(float(value) for value in values if value is not None)
 
     def compare_times(
         self, other: "RunGroup", time: "TimeMetric"
     ) -> PairedComparison | None:
         """Compare times with another group, pairing the runs by repeat and seed."""
-        return compare_pairs(pair_by_repeat(self.rows, other.rows, time))
+        return compare_pairs(pair_by_repeat(self.runs, other.runs, time))
 
     def paired_difference(self, other: "RunGroup", metric: Metric) -> Estimate | None:
         """Return the paired difference of a metric: this group minus `other`."""
-        return estimate_difference(pair_by_repeat(self.rows, other.rows, metric))
+        return estimate_difference(pair_by_repeat(self.runs, other.runs, metric))
 
     def median(self, metric: Metric) -> float | None:
         """Return the median of a metric over the runs that have it."""
@@ -167,7 +168,7 @@ class RunGroup:
         The cost can be epochs or energy, for example. Return None if no run has it.
         """
         values = self.values(metric)
-        misses = sum(missed_target(row) and metric(row) is None for row in self.rows)
+        misses = sum(missed_target(run) and metric(run) is None for run in self.runs)
         return median([*values, *[inf] * misses]) if values else None
 
     def maximum(self, metric: Metric) -> float | None:
@@ -176,7 +177,7 @@ class RunGroup:
 
 
 def pair_by_repeat(
-    rows: Iterable[RunMetrics],
+    runs: Iterable[RunMetrics],
     others: Iterable[RunMetrics],
     metric: Callable[[RunMetrics], T | None],
 ) -> list[tuple[T, T]]:
@@ -184,15 +185,15 @@ def pair_by_repeat(
 
     Parameters
     ----------
-    rows, others : iterable of RunMetrics
+    runs, others : iterable of RunMetrics
         The two sets of runs, each with at most one run per repeat and seed.
     metric : callable
         Extracts the value from a run. Pairs that contain None are dropped.
     """
-    other_values = {(row.trial.repeat, row.trial.seed): metric(row) for row in others}
+    other_values = {(run.trial.repeat, run.trial.seed): metric(run) for run in others}
     pairs = [
-        (metric(row), other_values.get((row.trial.repeat, row.trial.seed)))
-        for row in rows
+        (metric(run), other_values.get((run.trial.repeat, run.trial.seed)))
+        for run in runs
     ]
     return [
         (value, other)
@@ -205,30 +206,30 @@ TimeMetric = Callable[[RunMetrics], CensoredTime | None]
 """Accessor for a run's possibly censored time; it returns None if there is none."""
 
 
-def seconds_per_epoch(row: RunMetrics) -> CensoredTime | None:
+def seconds_per_epoch(run: RunMetrics) -> CensoredTime | None:
     """Return the time per epoch as a `CensoredTime`, for paired comparisons."""
-    return CensoredTime(row.times.per_epoch) if row.times.per_epoch else None
+    return CensoredTime(run.times.per_epoch) if run.times.per_epoch else None
 
 
-def missed_target(row: RunMetrics) -> bool:
+def missed_target(run: RunMetrics) -> bool:
     """Return whether a run exhausted its budget or diverged before its target.
 
     A crashed or unreadable run is missing data, not a miss.
     """
-    ended = row.status in ("reached", "exhausted", "diverged")
-    return bool(row.trial.target) and ended and not row.reached
+    ended = run.status in ("reached", "exhausted", "diverged")
+    return bool(run.trial.target) and ended and not run.reached
 
 
-def censored_time_to_target(row: RunMetrics) -> CensoredTime | None:
+def censored_time_to_target(run: RunMetrics) -> CensoredTime | None:
     """Return the time to target, censored for a miss; None for a run without result."""
-    if row.target.seconds is not None:
-        resolution = row.target.grid_resolution or 0.0
-        return CensoredTime(row.target.seconds, resolution=resolution)
-    if not missed_target(row):
+    if run.target.seconds is not None:
+        resolution = run.target.grid_resolution or 0.0
+        return CensoredTime(run.target.seconds, resolution=resolution)
+    if not missed_target(run):
         return None
-    if row.status == "diverged" or not row.quality.curve:
+    if run.status == "diverged" or not run.quality.curve:
         return CensoredTime(inf, done=False)
-    return CensoredTime(row.quality.curve[-1][0], done=False)
+    return CensoredTime(run.quality.curve[-1][0], done=False)
 
 
 def summarize(trace: "Trace") -> RunMetrics:
@@ -237,7 +238,7 @@ def summarize(trace: "Trace") -> RunMetrics:
         limits = step_time.step_time_bounds(trace)
         servers = int(np.count_nonzero(trace["serves"] == 1.0))
         info = trial_info(trace.trial, trace.study, limits.links, servers=servers)
-        row = RunMetrics(
+        run = RunMetrics(
             trial=dataclasses.replace(
                 info,
                 target=trace_metrics.trace_target_label(trace),
@@ -261,17 +262,17 @@ def summarize(trace: "Trace") -> RunMetrics:
             marked=marker_metrics(trace),
         )
         if not search_fit.is_near_search(
-            trace.trial, row.traffic.model_bytes or 0, row.target.all_reduce
+            trace.trial, run.traffic.model_bytes or 0, run.target.all_reduce
         ):
-            info = dataclasses.replace(row.trial, is_near_search=False)
-            row = dataclasses.replace(row, trial=info)
-        return with_failures(row, trace)
+            info = dataclasses.replace(run.trial, is_near_search=False)
+            run = dataclasses.replace(run, trial=info)
+        return with_failures(run, trace)
 
 
-def row_without_trace(
+def run_without_trace(
     trial: "Trial", *, study: str, status: str, reason: str, fabric: str = ""
 ) -> RunMetrics:
-    """Return a row with only the settings and status, for a run without a trace."""
+    """Return a run with only the settings and status, for a trial without a trace."""
     return RunMetrics(trial_info(trial, study), status, reason, fabric)
 
 
@@ -327,17 +328,17 @@ def trial_info(
     )
 
 
-def group_runs(rows: Iterable[RunMetrics]) -> list[RunGroup]:
-    """Group rows by study, fabric and configuration, in order of first appearance."""
-    rows_by_config: dict[object, list[RunMetrics]] = {}
-    for row in rows:
-        settings = tuple(sorted(row.trial.factors.items()))
-        rows_by_config.setdefault((row.trial.study, row.fabric, settings), []).append(
-            row
+def group_runs(runs: Iterable[RunMetrics]) -> list[RunGroup]:
+    """Group runs by study, fabric and configuration, in order of first appearance."""
+    runs_by_config: dict[object, list[RunMetrics]] = {}
+    for run in runs:
+        settings = tuple(sorted(run.trial.factors.items()))
+        runs_by_config.setdefault((run.trial.study, run.fabric, settings), []).append(
+            run
         )
     return [
         RunGroup(
-            tuple(sorted(repeats, key=lambda row: (row.trial.repeat, row.trial.seed)))
+            tuple(sorted(repeats, key=lambda run: (run.trial.repeat, run.trial.seed)))
         )
-        for repeats in rows_by_config.values()
+        for repeats in runs_by_config.values()
     ]

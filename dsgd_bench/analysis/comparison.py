@@ -154,7 +154,7 @@ class ConfigSummary:
     def has_result(self) -> bool:
         """False if any run crashed or is unreadable, so that the time is unknown."""
         return not any(
-            run.status in ("crashed", "unreadable") for run in self.group.rows
+            run.status in ("crashed", "unreadable") for run in self.group.runs
         )
 
     @property
@@ -166,8 +166,8 @@ class ConfigSummary:
     @property
     def unfinished_phase(self) -> InitialPhase | None:
         """The initial phase, if most runs ended or reached the target within it."""
-        phases = list(filter(None, map(unfinished_phase, self.group.rows)))
-        return phases[0] if 2 * len(phases) > len(self.group.rows) else None
+        phases = list(filter(None, map(unfinished_phase, self.group.runs)))
+        return phases[0] if 2 * len(phases) > len(self.group.runs) else None
 
     @property
     def has_pilot_rate(self) -> bool:
@@ -197,7 +197,7 @@ class ConfigSummary:
         if self.reference is None or self.is_reference:
             return None
         return self.group.paired_difference(
-            self.reference, lambda row: row.quality.accuracy
+            self.reference, lambda run: run.quality.accuracy
         )
 
 
@@ -228,19 +228,19 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
     kinds.sort(key=lambda kind: kind not in reference_kinds)
 
     def sort_key(summary: ConfigSummary) -> tuple[object, ...]:
-        row = summary.group.first
-        factor = row.trial.slow_factor
+        run = summary.group.first
+        factor = run.trial.slow_factor
         severity = (
             factor is None,
             factor or 0.0,
-            slowed[summary.case, row.trial.slowdown],
-            row.trial.slowdown,
+            slowed[summary.case, run.trial.slowdown],
+            run.trial.slowdown,
         )
         return (
-            row.trial.ranks,
+            run.trial.ranks,
             summary.case,
             severity,
-            kinds.index(row.trial.algorithm),
+            kinds.index(run.trial.algorithm),
             summary.algorithm,
         )
 
@@ -261,16 +261,16 @@ def share_seeds(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     seeds = set.intersection(*(config.group.seeds for config in ranked))
     shared = []
     for config in configs:
-        rows = tuple(run for run in config.group.rows if run.trial.seed in seeds)
-        is_part = 0 < len(rows) < len(config.group.rows)
-        shared.append(replace(config, shared=RunGroup(rows) if is_part else None))
+        runs = tuple(run for run in config.group.runs if run.trial.seed in seeds)
+        is_part = 0 < len(runs) < len(config.group.runs)
+        shared.append(replace(config, shared=RunGroup(runs) if is_part else None))
     return shared
 
 
 def select_seeds(config: ConfigSummary, seeds: Collection[int]) -> ConfigSummary:
     """Return a configuration as if it had run only on some of its seeds."""
-    rows = tuple(run for run in config.group.rows if run.trial.seed in seeds)
-    return replace(config, group=RunGroup(rows), shared=None, significance=None)
+    runs = tuple(run for run in config.group.runs if run.trial.seed in seeds)
+    return replace(config, group=RunGroup(runs), shared=None, significance=None)
 
 
 def split_by_condition(
@@ -346,7 +346,7 @@ def _summarize_config(
     references: Sequence[RunGroup],
     varying: Sequence[str],
 ) -> ConfigSummary:
-    row = group.first
+    run = group.first
     case_keys = [key for key in varying if not key.startswith(LABEL_PREFIXES)]
     is_budget_swept = any(key.startswith(labels.BUDGET_PREFIX) for key in varying)
     own_keys = () if is_budget_swept else (labels.BUDGET_PREFIX,)
@@ -357,7 +357,7 @@ def _summarize_config(
     )
     return ConfigSummary(
         group=group,
-        case=labels.format_settings(row.trial.factors, case_keys),
+        case=labels.format_settings(run.trial.factors, case_keys),
         algorithm=_algorithm_label(group, groups, varying),
         is_reference=any(group is other for other in references),
         reference=reference,
@@ -477,7 +477,7 @@ def _compare_with_reference(summary: ConfigSummary) -> PairedComparison | None:
     group, reference = summary.group, summary.reference
     if reference is None or summary.is_reference or summary.reference_missed_target:
         return None
-    if find_slower_jobs(group.rows + reference.rows):
+    if find_slower_jobs(group.runs + reference.runs):
         return None
     if not group.first.trial.target:
         return group.compare_times(reference, seconds_per_epoch)
@@ -524,12 +524,12 @@ def _is_tuned_tie(summary: ConfigSummary, ratio: Estimate) -> bool:
 
 
 def _predicted_slowdown(group: RunGroup) -> float | None:
-    row, lockstep = group.first, group.first.trial.keeps_step
-    if row.trial.slow_factor is None or lockstep is None:
+    run, lockstep = group.first, group.first.trial.keeps_step
+    if run.trial.slow_factor is None or lockstep is None:
         return None
     return straggler.predicted_slowdown(
-        row.trial.workers,
-        row.trial.slow_ranks,
-        row.trial.slow_factor,
+        run.trial.workers,
+        run.trial.slow_ranks,
+        run.trial.slow_factor,
         synchronous=lockstep,
     )

@@ -81,7 +81,7 @@ class Confirmation:
         """Whether both rows have run further repeats since."""
         last = max(repeat for repeat, _ in self.stored.runs)
         rows = self.leader, self.baseline
-        return all(row.group.rows[-1].trial.repeat > last for row in rows)
+        return all(row.group.runs[-1].trial.repeat > last for row in rows)
 
     def record(self) -> dict[str, object]:
         """Return the confirmation as JSON values."""
@@ -147,7 +147,7 @@ def find_confirmations(
     configs: Sequence[ConfigSummary], stored: StoredConfirmations
 ) -> list[Confirmation]:
     """Return a condition's confirmations that have ended or can go on, in order."""
-    rows = {run.trial.id: config for config in configs for run in config.group.rows}
+    rows = {run.trial.id: config for config in configs for run in config.group.runs}
     inferred = _infer_record(configs, stored)
     found = []
     for record in (*filter(None, [inferred]), *stored.records):
@@ -175,8 +175,8 @@ def _has_faster_form(
     for config in configs:
         if config is baseline or not (config.can_win and config.trial.is_all_reduce):
             continue
-        is_new = not any(run.trial.id in known for run in config.group.rows)
-        has_evidence = is_new or len(config.group.rows) > NEW_SEEDS
+        is_new = not any(run.trial.id in known for run in config.group.runs)
+        has_evidence = is_new or len(config.group.runs) > NEW_SEEDS
         if has_evidence and _is_always_faster(config, baseline):
             return True
     return False
@@ -213,7 +213,7 @@ def _overtakes(config: ConfigSummary, confirmation: Confirmation) -> bool:
     leader = confirmation.leader
     # Simulated seeds have chosen the leader over a row that was faster in few runs.
     is_simulated = all(_has_seeds(row) for row in (config, leader))
-    if confirmation.has_held and is_simulated and len(config.group.rows) < NEW_SEEDS:
+    if confirmation.has_held and is_simulated and len(config.group.runs) < NEW_SEEDS:
         return False
     if not confirmation.has_held or _is_always_faster(config, leader):
         return True
@@ -221,7 +221,7 @@ def _overtakes(config: ConfigSummary, confirmation: Confirmation) -> bool:
 
 
 def _has_seeds(config: ConfigSummary) -> bool:
-    return any(run.seed_record and run.seed_record.epochs for run in config.group.rows)
+    return any(run.seed_record and run.seed_record.epochs for run in config.group.runs)
 
 
 def _infer_record(
@@ -230,11 +230,11 @@ def _infer_record(
     """Recognize a confirmation of 0.10.0, whose pair has `NEW_SEEDS` more runs."""
     requests = {}
     for config in configs:
-        found = (stored.former_runs.get(run.trial.id) for run in config.group.rows)
+        found = (stored.former_runs.get(run.trial.id) for run in config.group.runs)
         if requested := next(filter(None, found), None):
             requests[id(config)] = requested
     former = [config for config in configs if id(config) in requests]
-    ran = {run.trial.id for config in former for run in config.group.rows}
+    ran = {run.trial.id for config in former for run in config.group.runs}
     ended = {
         key: {name: run for name, run in runs.items() if name in ran}
         for key, runs in requests.items()

@@ -273,7 +273,7 @@ def check_known_faults(runs: Sequence[RunMetrics]) -> Iterator[str]:
 
 def separates(before: RunGroup, after: RunGroup) -> bool:
     """Return whether some of the runs have a fault that was repaired in others."""
-    runs = (*before.rows, *after.rows)
+    runs = (*before.runs, *after.runs)
     return any(
         any(map(correction.affects, runs)) and any(map(correction.is_repaired_in, runs))
         for correction in CORRECTIONS

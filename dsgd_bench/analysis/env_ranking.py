@@ -61,7 +61,7 @@ def rank_settings(configs: Sequence[ConfigSummary]) -> list[EnvRanking]:
     slowdowns_vary = len({trial.slowdown for trial in trials}) > 1
     rankings = []
     for trial, members in zip(trials, swept.values(), strict=True):
-        if find_slower_jobs(run for config in members for run in config.group.rows):
+        if find_slower_jobs(run for config in members for run in config.group.runs):
             continue
         best, *rivals = sort_by_time(members)
         if rivals and not best.is_control and median_seconds(best) < inf:

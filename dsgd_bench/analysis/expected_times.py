@@ -46,7 +46,7 @@ def estimate_seconds(
     config: ConfigSummary, expected: ExpectedSamples | None = None
 ) -> float:
     """Return the geometric mean over the shared seeds, and any `expected` ones."""
-    median, runs = median_seconds(config), config.compared.rows
+    median, runs = median_seconds(config), config.compared.runs
     if not (config.trial.target and 0.0 < median < inf):
         return median
     # A run that missed the target counts up to the end of its budget.

@@ -83,7 +83,7 @@ def split_speedup(winner: ConfigSummary, lead: Lead) -> tuple[float, float] | No
 
     Throughput counts up to the target, and so includes any final all-reduce.
     """
-    pairs = pair_by_repeat(winner.group.rows, lead.over.group.rows, _throughput)
+    pairs = pair_by_repeat(winner.group.runs, lead.over.group.runs, _throughput)
     if not (pairs and lead.speedup):
         return None
     throughput = median(own / other for own, other in pairs)
@@ -105,7 +105,7 @@ def measure_lead(best: ConfigSummary, other: ConfigSummary, candidates: int) -> 
     one_sided_p = comparison.sequential_p / 2.0
     is_faster = comparison.ratio.value < 1.0 and one_sided_p * candidates <= ALPHA
     significant = is_faster and not _inconclusive_in_table(best, other)
-    pairs = pair_by_repeat(best.group.rows, other.group.rows, run_seconds)
+    pairs = pair_by_repeat(best.group.runs, other.group.runs, run_seconds)
     speedups = tuple(slow / fast for fast, slow in pairs if 0.0 < min(fast, slow) < inf)
     return Lead(
         other, comparison.ratio, significant, comparison.below_resolution, speedups

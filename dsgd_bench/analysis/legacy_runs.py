@@ -20,61 +20,61 @@ LEGACY_SUFFIX = "(legacy)"
 """Suffix of legacy times to target in tables."""
 
 
-def target_definition(row: RunMetrics) -> str | None:
+def target_definition(run: RunMetrics) -> str | None:
     """Return the definition that a run uses; None without a target or a trace."""
-    if row.target.legacy:
+    if run.target.legacy:
         return LEGACY
-    if not row.trial.target or row.status in ("crashed", "unreadable"):
+    if not run.trial.target or run.status in ("crashed", "unreadable"):
         return None
     return CAUSAL
 
 
-def has_legacy(rows: Iterable[RunMetrics]) -> bool:
+def has_legacy(runs: Iterable[RunMetrics]) -> bool:
     """Return whether any run uses the legacy definition of time to target."""
-    return any(row.target.legacy for row in rows)
+    return any(run.target.legacy for run in runs)
 
 
-def is_mixed(rows: Iterable[RunMetrics]) -> bool:
+def is_mixed(runs: Iterable[RunMetrics]) -> bool:
     """Return whether the runs mix legacy and current times to target."""
-    return {LEGACY, CAUSAL} <= set(map(target_definition, rows))
+    return {LEGACY, CAUSAL} <= set(map(target_definition, runs))
 
 
-def mark_if_legacy(text: str, rows: Iterable[RunMetrics]) -> str:
+def mark_if_legacy(text: str, runs: Iterable[RunMetrics]) -> str:
     """Append `LEGACY_SUFFIX` to a formatted time to target if any run is legacy."""
-    return f"{text} {LEGACY_SUFFIX}" if has_legacy(rows) else text
+    return f"{text} {LEGACY_SUFFIX}" if has_legacy(runs) else text
 
 
-def lacks_sustained_time(row: RunMetrics) -> bool:
+def lacks_sustained_time(run: RunMetrics) -> bool:
     """Return whether a causal run has only the time of its first crossing."""
-    return target_definition(row) == CAUSAL and not row.target.is_sustained
+    return target_definition(run) == CAUSAL and not run.target.is_sustained
 
 
-def with_common_crossing(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def with_common_crossing(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Read all runs of a study at the first crossing, if some have no other time."""
-    if any(map(lacks_sustained_time, rows)):
-        return [row.at_first_crossing() for row in rows]
-    return list(rows)
+    if any(map(lacks_sustained_time, runs)):
+        return [run.at_first_crossing() for run in runs]
+    return list(runs)
 
 
-def separate_legacy_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def separate_legacy_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Add `DEFINITION_KEY` to a study's legacy runs if both kinds of run occur.
 
     Runs are pooled, compared and ranked only if their settings are equal, so the
     pseudo-setting makes the legacy runs a separate case everywhere. A failed run
     counts as legacy if all finished runs of its configuration are legacy.
     """
-    if not is_mixed(rows):
-        return list(rows)
-    causal = {row.trial.config_id for row in rows if target_definition(row) == CAUSAL}
-    only_legacy = {row.trial.config_id for row in rows if row.target.legacy} - causal
+    if not is_mixed(runs):
+        return list(runs)
+    causal = {run.trial.config_id for run in runs if target_definition(run) == CAUSAL}
+    only_legacy = {run.trial.config_id for run in runs if run.target.legacy} - causal
     return [
-        _tag_as_legacy(row)
-        if row.target.legacy or row.trial.config_id in only_legacy
-        else row
-        for row in rows
+        _tag_as_legacy(run)
+        if run.target.legacy or run.trial.config_id in only_legacy
+        else run
+        for run in runs
     ]
 
 
-def _tag_as_legacy(row: RunMetrics) -> RunMetrics:
-    factors = {**row.trial.factors, DEFINITION_KEY: LEGACY}
-    return replace(row, trial=replace(row.trial, factors=factors))
+def _tag_as_legacy(run: RunMetrics) -> RunMetrics:
+    factors = {**run.trial.factors, DEFINITION_KEY: LEGACY}
+    return replace(run, trial=replace(run.trial, factors=factors))

@@ -77,15 +77,15 @@ def _key_of(amount: Amount, setup: Setup) -> str:
     return ""
 
 
-def unfinished_phase(row: RunMetrics) -> InitialPhase | None:
+def unfinished_phase(run: RunMetrics) -> InitialPhase | None:
     """Return the initial phase, if a run reached its target or its end within it."""
-    trial, counts = row.trial, row.times.steps_per_rank
-    if not any(counts) or row.target.seconds == 0.0:
+    trial, counts = run.trial, run.times.steps_per_rank
+    if not any(counts) or run.target.seconds == 0.0:
         return None
     steps = float(max(counts))
-    if row.target.steps is not None:  # a mean, but the fastest worker acts first
-        steps *= row.target.steps / fmean(counts)
-    samples = (row.times.per_epoch or 0.0) * (row.times.samples_per_second or 0.0)
+    if run.target.steps is not None:  # a mean, but the fastest worker acts first
+        steps *= run.target.steps / fmean(counts)
+    samples = (run.times.per_epoch or 0.0) * (run.times.samples_per_second or 0.0)
     batch = trial.factors.get("problem.batch", 1) * trial.ranks_per_worker
     batch *= trial.accumulation
     phase = initial_phase(

@@ -17,43 +17,43 @@ OBSOLETE = "obsolete rule"
 ALGORITHM_RULE_KEY = "algorithm.rule"
 
 
-def separate_obsolete_runs(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def separate_obsolete_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Add `OBSOLETE_KEY` to the runs whose configuration has run under a later rule.
 
     Runs are compared only if their settings are equal, so these form a separate case.
     """
     latest: dict[object, tuple[int, int]] = {}
-    for row in rows:
-        if row.status not in ("crashed", "unreadable"):
-            key, rules = _configuration(row.trial), _rules(row.trial)
+    for run in runs:
+        if run.status not in ("crashed", "unreadable"):
+            key, rules = _configuration(run.trial), _rules(run.trial)
             latest[key] = max(rules, latest.get(key, rules))
     return [
-        _tag_as_obsolete(row)
-        if _rules(row.trial) < latest.get(_configuration(row.trial), (0, 0))
-        else row
-        for row in rows
+        _tag_as_obsolete(run)
+        if _rules(run.trial) < latest.get(_configuration(run.trial), (0, 0))
+        else run
+        for run in runs
     ]
 
 
-def with_original_labels(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def with_original_labels(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Drop an earlier rule from the labels of algorithms that ran under no other rule.
 
     Such runs then have the label that the version which ran them gave them.
     """
     rules: dict[str, set[int]] = {}
-    for trial in (row.trial for row in rows):
+    for trial in (run.trial for run in runs):
         rules.setdefault(trial.algorithm, set()).add(_rules(trial)[1])
     return [
-        _without_rule(row) if len(rules[row.trial.algorithm]) == 1 else row
-        for row in rows
+        _without_rule(run) if len(rules[run.trial.algorithm]) == 1 else run
+        for run in runs
     ]
 
 
-def _without_rule(row: RunMetrics) -> RunMetrics:
-    label = _label_without_rule(row.trial)
-    if label == row.trial.label:
-        return row
-    return replace(row, trial=replace(row.trial, label=label, omits_rule=True))
+def _without_rule(run: RunMetrics) -> RunMetrics:
+    label = _label_without_rule(run.trial)
+    if label == run.trial.label:
+        return run
+    return replace(run, trial=replace(run.trial, label=label, omits_rule=True))
 
 
 def _label_without_rule(trial: TrialInfo) -> str:
@@ -61,9 +61,9 @@ def _label_without_rule(trial: TrialInfo) -> str:
     return ", ".join(part for part in trial.label.split(", ") if part != rule)
 
 
-def is_obsolete(row: RunMetrics) -> bool:
+def is_obsolete(run: RunMetrics) -> bool:
     """Return whether `separate_obsolete_runs` found a rerun of a run."""
-    return row.trial.factors.get(OBSOLETE_KEY) == OBSOLETE
+    return run.trial.factors.get(OBSOLETE_KEY) == OBSOLETE
 
 
 def without_tag(trial: TrialInfo) -> TrialInfo:
@@ -86,6 +86,6 @@ def _configuration(trial: TrialInfo) -> object:
     )
 
 
-def _tag_as_obsolete(row: RunMetrics) -> RunMetrics:
-    factors = {**row.trial.factors, OBSOLETE_KEY: OBSOLETE}
-    return replace(row, trial=replace(row.trial, factors=factors))
+def _tag_as_obsolete(run: RunMetrics) -> RunMetrics:
+    factors = {**run.trial.factors, OBSOLETE_KEY: OBSOLETE}
+    return replace(run, trial=replace(run.trial, factors=factors))

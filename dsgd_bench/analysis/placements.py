@@ -8,25 +8,25 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.phrases import inflect
 
 
-def separate_placements(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def separate_placements(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Add `PLACEMENT_KEY` to measured runs if a rank count has several node counts.
 
     Runs are pooled and compared only if their settings are equal. The value is the
     ranks per node, so that a sweep over nodes stays one sweep.
     """
-    sizes = {(row.trial.ranks, row.trial.nodes) for row in rows if _is_placed(row)}
+    sizes = {(run.trial.ranks, run.trial.nodes) for run in runs if _is_placed(run)}
     if len(sizes) == len({ranks for ranks, _ in sizes}):
-        return list(rows)
-    return [_with_placement(row) if _is_placed(row) else row for row in rows]
+        return list(runs)
+    return [_with_placement(run) if _is_placed(run) else run for run in runs]
 
 
-def _is_placed(row: RunMetrics) -> bool:
+def _is_placed(run: RunMetrics) -> bool:
     """Return whether a run's nodes are known, and not a setting of its network."""
-    return row.fabric != "virtual" and row.trial.nodes > 0
+    return run.fabric != "virtual" and run.trial.nodes > 0
 
 
-def _with_placement(row: RunMetrics) -> RunMetrics:
-    per_node = row.trial.ranks / row.trial.nodes
+def _with_placement(run: RunMetrics) -> RunMetrics:
+    per_node = run.trial.ranks / run.trial.nodes
     text = f"{per_node:.4g} {inflect('rank', per_node)} per node"
-    factors = {**row.trial.factors, PLACEMENT_KEY: text}
-    return replace(row, trial=replace(row.trial, factors=factors))
+    factors = {**run.trial.factors, PLACEMENT_KEY: text}
+    return replace(run, trial=replace(run.trial, factors=factors))

@@ -60,27 +60,27 @@ class TimeChange:
     is_regression: bool = False
 
 
-def group_by_config(rows: Iterable[RunMetrics]) -> dict[ConfigKey, RunGroup]:
+def group_by_config(runs: Iterable[RunMetrics]) -> dict[ConfigKey, RunGroup]:
     """Group runs by configuration, keeping only the latest run of each trial."""
     runs_by_config: dict[ConfigKey, dict[tuple[int, int], RunMetrics]] = {}
-    for row in sorted(rows, key=start_time):
-        runs_by_config.setdefault(config_key(row), {})[
-            row.trial.repeat, row.trial.seed
-        ] = row
+    for run in sorted(runs, key=start_time):
+        runs_by_config.setdefault(config_key(run), {})[
+            run.trial.repeat, run.trial.seed
+        ] = run
     return {
-        key: RunGroup(tuple(row for _, row in sorted(runs.items())))
+        key: RunGroup(tuple(run for _, run in sorted(runs.items())))
         for key, runs in runs_by_config.items()
     }
 
 
-def config_key(row: RunMetrics) -> ConfigKey:
+def config_key(run: RunMetrics) -> ConfigKey:
     """Return the configuration key of a run, which ignores the study name."""
-    return row.trial.config_id, row.fabric, str(row.trial.factors.get("links", ""))
+    return run.trial.config_id, run.fabric, str(run.trial.factors.get("links", ""))
 
 
-def start_time(row: RunMetrics) -> str:
+def start_time(run: RunMetrics) -> str:
     """Return a run's start time, such as "2026-12-01T03:00:00Z"; empty if unknown."""
-    return str(find_value(row.provenance, "time_utc") or "")
+    return str(find_value(run.provenance, "time_utc") or "")
 
 
 def compare_runs(
@@ -114,7 +114,7 @@ def compare_groups(
     for before, after in pairs:
         to_target = _has_time_to_target(before, after)
         time = censored_time_to_target if to_target else seconds_per_epoch
-        times.append(pair_by_repeat(after.rows, before.rows, time))
+        times.append(pair_by_repeat(after.runs, before.runs, time))
     comparisons = [compare_pairs(time_pairs) for time_pairs in times]
     scale = 1.0 / (1.0 + tolerance)
     discounted = [
@@ -156,10 +156,10 @@ def _control_missed(change: TimeChange) -> bool:
     facts = change.after.first.trial.facts
     is_control = facts is not None and facts.control
     return (
-        is_control and change.to_target and any(map(missed_target, change.after.rows))
+        is_control and change.to_target and any(map(missed_target, change.after.runs))
     )
 
 
 def _has_time_to_target(before: RunGroup, after: RunGroup) -> bool:
     """Return whether any of the runs has a time to target."""
-    return any(map(seconds_to_target, (*before.rows, *after.rows)))
+    return any(map(seconds_to_target, (*before.runs, *after.runs)))

@@ -36,7 +36,7 @@ class ValidationPair:
     def error(self) -> float | None:
         """Relative error of the median time per epoch: simulated / measured - 1."""
         epochs = (
-            summary.group.values(lambda row: row.times.per_epoch)
+            summary.group.values(lambda run: run.times.per_epoch)
             for summary in (self.simulated, self.measured)
         )
         ratio = ratio_of_medians(*epochs)
@@ -104,11 +104,11 @@ def match_pairs(
             (folder, *_match_key(summary, ignore_compute=resampled)), []
         )
         if len(measured) > 1:  # possibly one configuration under both definitions
-            legacy = legacy_runs.has_legacy(summary.group.rows)
+            legacy = legacy_runs.has_legacy(summary.group.runs)
             measured = [
                 candidate
                 for candidate in measured
-                if legacy_runs.has_legacy(candidate.group.rows) == legacy
+                if legacy_runs.has_legacy(candidate.group.runs) == legacy
             ]
         if len(measured) == 1:  # otherwise the match is missing or ambiguous
             matched.append(ValidationPair(measured[0], summary))
@@ -148,8 +148,8 @@ def staleness_cdfs(
 
 def _staleness_counts(group: RunGroup) -> Counter[int]:
     total: Counter[int] = Counter()
-    for row in group.rows:
-        total.update(dict(row.staleness.counts))
+    for run in group.runs:
+        total.update(dict(run.staleness.counts))
     return total
 
 

@@ -95,7 +95,7 @@ def _estimate_standard_error(winner: ConfigSummary, lead: Lead) -> float:
     errors, pairs = [], len(winner.group.seeds & lead.over.group.seeds)
     for config in (winner, lead.over):
         spread = config.group.tuning.spread if config.group.tuning else None
-        errors.append((spread or 0.0) / sqrt(pairs or len(config.group.rows)))
+        errors.append((spread or 0.0) / sqrt(pairs or len(config.group.runs)))
     logs = [log(speedup) for speedup in lead.speedups if 0.0 < speedup < inf]
     if any(errors) or len(logs) < 2:
         return hypot(*errors)

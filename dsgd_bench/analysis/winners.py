@@ -62,7 +62,7 @@ def speedup_bound(winner: ConfigSummary, other: ConfigSummary) -> float | None:
 
     It is None if that algorithm diverged, or ended before the winner's time.
     """
-    times = map(censored_time_to_target, other.compared.rows)
+    times = map(censored_time_to_target, other.compared.runs)
     end = min((time.seconds for time in times if time and not time.done), default=inf)
     seconds = median_seconds(winner)
     return end / seconds if 0.0 < seconds < end < inf else None
@@ -98,24 +98,24 @@ def leads_every_repeat(first: ConfigSummary, other: ConfigSummary) -> bool:
     Runs with the same repeat share their data, initial model, gradient times and
     slowdowns, so times are compared within each repeat.
     """
-    others = {(row.trial.repeat, row.trial.seed): row for row in other.group.rows}
+    others = {(run.trial.repeat, run.trial.seed): run for run in other.group.runs}
     return all(
-        _leads(row, others.get((row.trial.repeat, row.trial.seed)))
-        for row in first.group.rows
+        _leads(run, others.get((run.trial.repeat, run.trial.seed)))
+        for run in first.group.runs
     )
 
 
-def _leads(row: RunMetrics, other: RunMetrics | None) -> bool:
+def _leads(run: RunMetrics, other: RunMetrics | None) -> bool:
     if other is None:
-        return run_seconds(row) < inf
-    resolution = max(row.target.resolution or 0.0, other.target.resolution or 0.0)
-    lead = run_seconds(other) - run_seconds(row)
+        return run_seconds(run) < inf
+    resolution = max(run.target.resolution or 0.0, other.target.resolution or 0.0)
+    lead = run_seconds(other) - run_seconds(run)
     return round(lead - resolution, LOG_RATIO_DIGITS) > 0.0
 
 
-def run_seconds(row: RunMetrics) -> float:
+def run_seconds(run: RunMetrics) -> float:
     """Return the time of one run, as `median_seconds` does for a configuration."""
-    time = row.target.seconds if row.trial.target else per_epoch(row)
+    time = run.target.seconds if run.trial.target else per_epoch(run)
     return inf if time is None else time
 
 
@@ -216,7 +216,7 @@ def winner_map(summaries: Sequence[ConfigSummary]) -> WinnerMap | None:
     cells = {
         position: WinnerCell(tuple(sort_by_time(competitors)))
         for position, competitors in by_position.items()
-        if not find_slower_jobs(run for x in competitors for run in x.group.rows)
+        if not find_slower_jobs(run for x in competitors for run in x.group.runs)
     }
     return WinnerMap((keys[0], keys[1]), cells) if cells else None
 

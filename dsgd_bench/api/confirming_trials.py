@@ -48,10 +48,10 @@ def read_runs(study: Study, folder: Path) -> list[RunMetrics]:
     simulated = any(trial.network is not None for trial in study.trials)
     own = Viewpoint(frozenset(map(trial_id, study.trials)))
     return [
-        row
+        run
         for reported in report.read_report(folder, viewpoint=own).studies
         if reported.folder == folder and reported.simulated == simulated
-        for row in reported.selected.rows
+        for run in reported.selected.runs
     ]
 
 
@@ -120,7 +120,7 @@ def _plan_new(study: Study, folder: Path, verdict: Verdict) -> tuple[Pair, Runs]
         pair = choose_pair(configs, earlier, expected)
     if pair is None:
         return None
-    seen = [run.trial for row in pair for run in row.compared.rows]
+    seen = [run.trial for row in pair for run in row.compared.runs]
     seen_seeds = {trial.seed for trial in seen}
     first_seed = study.trials[0].seed - study.trials[0].repeat
     repeats = count(1 + max(trial.repeat for trial in seen))
@@ -136,7 +136,7 @@ def _find_expected_samples(
     places, expected = TrialLocator(folder), {}
     forms = [config for config in configs if config.trial.is_all_reduce]
     for part in problem_parts.split_study(study):
-        piloted = resolve.read_rows(part.tables)
+        piloted = resolve.read_searches(part.tables)
         requested = {trial_id(trial): trial for trial in part.trials}
         for config in forms:
             planned = _find_trial(config, requested)
@@ -153,7 +153,7 @@ def read_searched_samples(
     """Return those of a trial's search, if that had the same batch and target."""
     if not trial.protocol or trial.origins.get("rate") not in ("searched", "pilot"):
         return None
-    search = searches.find_pilot_row(trial, piloted) if piloted else None
+    search = searches.find_pilot_search(trial, piloted) if piloted else None
     protocol = protocols.find_for(trial)
     if search is None and trial.measure.targets == protocol.measure["target"]:
         search = searches.find_search(trial, protocol)
@@ -204,7 +204,7 @@ def _store(
 
 
 def _find_trial(config: ConfigSummary, requested: Mapping[str, Trial]) -> Trial | None:
-    ids = (run.trial.id for run in config.group.rows)
+    ids = (run.trial.id for run in config.group.runs)
     return next((requested[name] for name in ids if name in requested), None)
 
 

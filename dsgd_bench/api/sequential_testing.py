@@ -108,8 +108,8 @@ def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study 
     from dsgd_bench.analysis.comparison import compare_configs
     from dsgd_bench.api.confirming_trials import read_runs
 
-    rows = read_runs(study, outcome.folder)
-    summaries = compare_configs(group_runs(_requested_rows(rows, study.trials)))
+    runs = read_runs(study, outcome.folder)
+    summaries = compare_configs(group_runs(_requested_runs(runs, study.trials)))
     trials = tuple(additional_trials(study.trials, summaries, max_repeats))
     if not trials:
         return None
@@ -124,21 +124,21 @@ def _next_round(study: Study, outcome: StudyOutcome, max_repeats: int) -> Study 
     return structs.replace(study, trials=trials)
 
 
-def _requested_rows(
-    rows: Sequence["RunMetrics"], trials: Sequence[Trial]
+def _requested_runs(
+    runs: Sequence["RunMetrics"], trials: Sequence[Trial]
 ) -> list["RunMetrics"]:
-    """Return `rows` without the repeats that the study has not requested yet.
+    """Return `runs` without the repeats that the study has not requested yet.
 
     The folder may hold repeats added by an earlier, possibly killed, command. Ignoring
     them until they are requested makes every command take the same decisions and end
     with the same trials. Finished trials are skipped as usual.
     """
     ids = {trial_id(trial) for trial in trials}
-    config_ids = {row.trial.config_id for row in rows if row.trial.id in ids}
+    config_ids = {run.trial.config_id for run in runs if run.trial.id in ids}
     return [
-        row
-        for row in rows
-        if row.trial.id in ids or row.trial.config_id not in config_ids
+        run
+        for run in runs
+        if run.trial.id in ids or run.trial.config_id not in config_ids
     ]
 
 
@@ -170,7 +170,7 @@ def additional_trials(
         ):
             continue
         # Repeats in which both missed the target form no pair, but were run.
-        current = min(len(summary.group.rows), len(summary.reference.rows))
+        current = min(len(summary.group.runs), len(summary.reference.runs))
         repeats = min(
             current + summary.more_repeats,
             max(2 * current, UNCAPPED_REPEATS),
@@ -182,7 +182,7 @@ def additional_trials(
             repeats_by_config[first] = group, max(repeats, planned)
     for first, (group, repeats) in repeats_by_config.items():
         if (trial := trials_by_id.get(first)) is not None:
-            done = {row.trial.repeat for row in group.rows}
+            done = {run.trial.repeat for run in group.runs}
             seed = trial.seed - trial.repeat
             for repeat in sorted(set(range(repeats)) - done):
                 yield structs.replace(trial, repeat=repeat, seed=seed + repeat)

@@ -99,7 +99,7 @@ def simulate_after_study(
         is_complete = awaited.isdisjoint(answer.states.values()) and not answer.missing
         if not is_complete or answer.simulated != is_simulated:
             continue
-        nodes = max((run.trial.nodes for run in answer.rows), default=1)
+        nodes = max((run.trial.nodes for run in answer.runs), default=1)
         holds_nodes = len(study.allocation) > 1 or (nodes > 1 and not is_simulated)
         limit = MAX_SECONDS_ON_NODES if holds_nodes else MAX_SECONDS
         if end := stopping.job_end_time():
@@ -217,7 +217,7 @@ def _plan_tasks(
         ):
             continue
         has_seeds = len(stored.epochs) >= estimate.MIN_SEEDS
-        run = next(x for x in config.group.rows if x.trial.id in answer.traces)
+        run = next(x for x in config.group.runs if x.trial.id in answer.traces)
         folder = TrialFolder(answer.traces[run.trial.id].parent)
         task = _plan_task(folder, run, plugins)
         if isinstance(task, str):

@@ -27,7 +27,7 @@ MAX_LISTED = 4
 
 
 def describe_skipped(
-    outcome: StudyOutcome, rows: Sequence[RunMetrics], requested: int
+    outcome: StudyOutcome, runs: Sequence[RunMetrics], requested: int
 ) -> Iterator[str]:
     """Yield messages on the number, time, hosts and settings of skipped trials.
 
@@ -35,7 +35,7 @@ def describe_skipped(
     ----------
     outcome : StudyOutcome
         Outcome of the current run.
-    rows : sequence of RunMetrics
+    runs : sequence of RunMetrics
         Per-run metrics of the study's trials.
     requested : int
         Number of trials requested, including those that a pilot has dropped.
@@ -45,10 +45,10 @@ def describe_skipped(
     if not skipped:
         return
     requested -= sum(is_dropped(outcome.places.of(x)) for x in outcome.planned)
-    rows_by_id = {row.trial.id: row for row in rows}
+    runs_by_id = {run.trial.id: run for run in runs}
     times, hosts = [], Counter[str]()
     for name, folder in skipped.items():
-        origin = rows_by_id[name].provenance if name in rows_by_id else {}
+        origin = runs_by_id[name].provenance if name in runs_by_id else {}
         times.append(_format_run_time(origin, folder))
         hosts.update(_host_names(origin))
     first, last = min(times), max(times)
@@ -57,18 +57,18 @@ def describe_skipped(
     count = f"{len(skipped)} of {pluralize(requested, 'trial')}"
     yield f"skipped {count} (already finished, run {when}{where})"
     yield from _warn_about_settings(skipped.values(), outcome.machine)
-    yield from _warn_about_nodes(outcome, rows_by_id)
+    yield from _warn_about_nodes(outcome, runs_by_id)
 
 
 def _warn_about_nodes(
-    outcome: StudyOutcome, rows: Mapping[str, RunMetrics]
+    outcome: StudyOutcome, runs: Mapping[str, RunMetrics]
 ) -> Iterator[str]:
     """Yield warnings about trials that the enclosing job would place on other nodes."""
     counts: Counter[tuple[int, int]] = Counter()
     for trial in outcome.skipped if outcome.rank_nodes else ():
-        if not trial.nodes and (row := rows.get(trial_id(trial))):
+        if not trial.nodes and (run := runs.get(trial_id(trial))):
             now = len(set(outcome.rank_nodes[: trial.mpi_ranks]))
-            counts[row.trial.nodes, now] += 1
+            counts[run.trial.nodes, now] += 1
     for (before, now), count in counts.items():
         if before not in (0, now):
             yield (

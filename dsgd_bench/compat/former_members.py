@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 _RATE = "rate=bandwidth"
 _SHARE = "share=density"
+_RUNS = "rows=runs"
 _CODED = "coded=encoded"
 _CODEC_KERNELS = ("bfloat16", "half", "largest", "signs")
 _CODECS = (
@@ -35,7 +36,7 @@ FORMER_NAMES = {
         "from_plugin": "found=plugin",
     },
     "analysis.aggregation": {
-        "RunGroup": "above=paired_difference against=compare_times",
+        "RunGroup": f"above=paired_difference against=compare_times {_RUNS}",
         "RunGroup.maximum": "of=metric",
         "RunGroup.median": "of=metric",
         "RunGroup.paired_difference": "of=metric",
@@ -142,14 +143,16 @@ FORMER_NAMES = {
         "ThreadPool": "alone=single_threaded_blas deal=split share=run_parallel",
         "ThreadPool.split": "things=items",
     },
-    "report.collect": {"CollectedTrials": "copies=duplicates nameless=unidentified"},
+    "report.collect": {
+        "CollectedTrials": f"copies=duplicates nameless=unidentified {_RUNS}"
+    },
     "report.report": {
         "Report": "standing=status whole=complete",
         "Report.status": "home=study_folder",
-        "StudyStatus": "lines=fom_lines",
+        "StudyStatus": f"lines=fom_lines {_RUNS}",
     },
     "report.standard.hours": {"HoursReport": "advisor=advice"},
-    "report.study": {"StudyReport": "cautions=warnings lines=configs"},
+    "report.study": {"StudyReport": f"cautions=warnings lines=configs {_RUNS}"},
     "report.tables.table": {
         "ReportColumn": "key=sort_key",
         "ReportTable": "keys=sort_keys rules=block_starts with_units=has_units",
@@ -235,10 +238,16 @@ def accept_keywords(owner: object, name: str, renamed: "Mapping[str, str]") -> N
     if not renamed:
         return
     former = frozenset(renamed)
+    is_record = name == "__init__" and hasattr(owner, "__dataclass_fields__")
+    fields = list(signature.parameters)[1:]
 
     @functools.wraps(function)
     def convert(*args: object, **keywords: object) -> object:
         if not former.isdisjoint(keywords):
+            if is_record and all(field in keywords for field in fields):
+                # `dataclasses.replace` passes all fields, besides those to change.
+                for old in former.intersection(keywords):
+                    del keywords[renamed[old]]
             keywords = with_current_keys(keywords, renamed)
         return function(*args, **keywords)
 

@@ -32,17 +32,17 @@ def were_used(folder: Path) -> bool:
     return bool(FILE_SIGNATURES[JSON].match(text)) and not _CURRENT.search(text[-100:])
 
 
-def are_in(rows: Iterable[RunMetrics]) -> bool:
-    """Return whether rows have been converted by `respell` to the former names."""
+def are_in(runs: Iterable[RunMetrics]) -> bool:
+    """Return whether runs have been converted by `respell` to the former names."""
     key = renamed_settings.former_key("measure.snapshots")
-    return any(key in row.trial.factors for row in rows)
+    return any(key in run.trial.factors for run in runs)
 
 
-def respell(row: RunMetrics, *, former: bool) -> RunMetrics:
-    """Return a row whose label and settings have the former or the current names."""
-    trial = row.trial
-    if are_in([row]) == former or "algorithm.kind" not in trial.factors:
-        return row
+def respell(run: RunMetrics, *, former: bool) -> RunMetrics:
+    """Return a run whose label and settings have the former or the current names."""
+    trial = run.trial
+    if are_in([run]) == former or "algorithm.kind" not in trial.factors:
+        return run
     convert = (
         renamed_settings.former_trial_values
         if former
@@ -55,5 +55,5 @@ def respell(row: RunMetrics, *, former: bool) -> RunMetrics:
         label = naming.label(spec, former_names=former)
         label += naming.recovery_suffix(labels.failure_settings(trial.factors))
     return replace(
-        row, trial=replace(trial, label=label, factors=convert(trial.factors))
+        run, trial=replace(trial, label=label, factors=convert(trial.factors))
     )

@@ -253,7 +253,7 @@ class Report:
             for study in studies
             for trial in study.missing
         ]
-        runs = [run for study in studies for run in study.rows]
+        runs = [run for study in studies for run in study.runs]
         verified = [each for study in studies for each in study.verified]
         if ids is not None:
             runs = [run for run in runs if run.trial.id in ids]
@@ -279,7 +279,7 @@ class StudyStatus:
     ----------
     report : Report
         The report that contains the trials.
-    rows : tuple of RunMetrics
+    runs : tuple of RunMetrics
         Metrics of each trial, including crashed ones.
     verified : tuple of TrialVerification
         Verification result of each finished trial.
@@ -288,7 +288,7 @@ class StudyStatus:
     """
 
     report: Report
-    rows: tuple[RunMetrics, ...]
+    runs: tuple[RunMetrics, ...]
     verified: tuple[TrialVerification, ...]
     states: tuple[tuple[str, str], ...]
 
@@ -325,13 +325,13 @@ class StudyStatus:
         """
         verdicts = [x for study in self.report.studies for x in study.selected.verdicts]
         excused = verdict.list_beaten_trials(verdicts) | self._left_out
-        if not all(_has_large_messages(run.trial) for run in self.rows):
+        if not all(_has_large_messages(run.trial) for run in self.runs):
             for loser in (config for x in verdicts for config in x.behind):
                 if _has_large_messages(loser.trial):
-                    excused.update(run.trial.id for run in loser.group.rows)
+                    excused.update(run.trial.id for run in loser.group.runs)
         return any(
             run.trial.target and not run.reached and run.trial.id not in excused
-            for run in self.rows
+            for run in self.runs
             if not (run.trial.facts and run.trial.facts.control)
         )
 
@@ -339,10 +339,10 @@ class StudyStatus:
         self, spelling: fom.Spelling = "both", *, both_names: bool = True
     ) -> Iterator[str]:
         """Yield the verdicts' figures of merit, and then those of `fom.fom_lines`."""
-        studies = {id(run): each for each in self.report.studies for run in each.rows}
+        studies = {id(run): each for each in self.report.studies for run in each.runs}
 
         # Only the verdicts that rest on a selected trial are included.
-        selected = set(map(id, self.rows))
+        selected = set(map(id, self.runs))
         verdicts = [
             (study.name, study_verdict)
             for study in self.report.studies
@@ -350,7 +350,7 @@ class StudyStatus:
             if any(
                 id(run) in selected
                 for config in study_verdict.configs
-                for run in config.group.rows
+                for run in config.group.runs
             )
         ]
         has_several = len({name for name, _ in verdicts}) > 1
@@ -360,7 +360,7 @@ class StudyStatus:
                 yield format_fom(*figure)
 
         yield from fom.fom_lines(
-            self.rows,
+            self.runs,
             self.verified,
             [state for _, state in self.states],
             spelling,
@@ -372,7 +372,7 @@ class StudyStatus:
         """Yield the MLPerf log lines of every trial that passes verification."""
         valid = {trial.trial_id for trial in self.verified if not trial.failed}
         for study in self.report.studies:
-            for run in study.rows:
+            for run in study.runs:
                 if run.trial.id in valid and not study.is_user_loop:
                     yield from mllog.mllog_lines(open_trace(study.traces[run.trial.id]))
 
@@ -390,7 +390,7 @@ class StudyStatus:
 
     def without_confirmations(self, ids: Collection[str]) -> list[str]:
         """Return the ids without the confirming trials beside a benchmark's own."""
-        trials = (run.trial for run in self.rows)
+        trials = (run.trial for run in self.runs)
         confirming = {x.id for x in trials if has_hours(x) and confirms_advice(x)}
         return [name for name in ids if name not in confirming] or list(ids)
 
@@ -439,12 +439,12 @@ def read_report(
     if former_names is None:
         former_names = all(were_used(each.folder) for each in collected)
     settings = settings or {}
-    runs = [row for each in collected for row in each.rows]
+    runs = [run for each in collected for run in each.runs]
     check_applicable(settings, runs)
     for each in (*collected, *(x.selection for x in collected if x.selection)):
-        rows = with_critical_batch(each.rows, settings)
-        rows = [respell(row, former=former_names) for row in rows]
-        each.rows = with_original_labels(rows)
+        revised = with_critical_batch(each.runs, settings)
+        revised = [respell(run, former=former_names) for run in revised]
+        each.runs = with_original_labels(revised)
     studies = [*map(_analyze, sorted(collected, key=lambda study: study.order))]
     options = _format_options(settings, runs)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders), *options])
@@ -473,7 +473,7 @@ def _analyze(collected: CollectedTrials) -> StudyReport:
         f"The answer leaves out {others} with earlier settings. Run those settings"
         " again to return to them, or compare values in one command with --set KEY=A,B."
     )
-    if mixture := describe_mixture(study.rows):
+    if mixture := describe_mixture(study.runs):
         text = f"The answer leaves out {others} with earlier settings: {mixture}."
     warnings = (*selected.warnings, ReportWarning("left-out", text))
     return replace(study, selection=replace(selected, warnings=warnings))
@@ -618,5 +618,5 @@ def _wrap_warning(text: str, width: int, mark: str = "! ") -> str:
 
 def analyze_benchmark(collected: CollectedTrials) -> BenchmarkReport:
     """Analyze the trials of one definition of the benchmark."""
-    is_predicted = any(has_hours(run.trial) for run in collected.rows)
+    is_predicted = any(has_hours(run.trial) for run in collected.runs)
     return (HoursReport if is_predicted else ThroughputReport).of(collected)

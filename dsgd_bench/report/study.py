@@ -119,7 +119,7 @@ class StudyReport:
     @classmethod
     def of(cls, collected: CollectedTrials) -> "StudyReport":
         """Analyze the trials collected from one study folder."""
-        configs = tuple(compare_configs(group_runs(collected.rows)))
+        configs = tuple(compare_configs(group_runs(collected.runs)))
         if cls is StudyReport and any(config.trial.target for config in configs):
             configs = tuple(name_conditions(configs))
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}
@@ -208,7 +208,7 @@ class StudyReport:
     def describe_config(self, config: ConfigSummary) -> dict[str, Any]:
         """Return a configuration's values of `export.metrics.ANSWER_COLUMNS`."""
         cells = self.selected._cells
-        shown = [cells[x.trial.id] for x in config.group.rows if x.trial.id in cells]
+        shown = [cells[x.trial.id] for x in config.group.runs if x.trial.id in cells]
         return shown[0] if shown else {PRINTED: False}
 
     def describe_run(self, run: RunMetrics) -> dict[str, Any]:  # noqa: ARG002 (for subclasses)
@@ -245,7 +245,7 @@ class StudyReport:
         """Notes on the intra-node transports that the runs used."""
         recorded = [
             run.provenance
-            for run in self.rows
+            for run in self.runs
             if "transport" in run.provenance and not _has_one_group_per_node(run)
         ]
         transports = dict.fromkeys(
@@ -260,7 +260,7 @@ class StudyReport:
             for transport, reason in transports
             if transport in TRANSPORT_NOTES
         ]
-        if any(map(has_unmapped_windows, self.rows)):
+        if any(map(has_unmapped_windows, self.runs)):
             notes.append(UNMAPPED_WINDOWS_NOTE)
         return notes
 
@@ -270,14 +270,14 @@ class StudyReport:
         return [config.group for config in self.configs]
 
     @property
-    def rows(self) -> list[RunMetrics]:
+    def runs(self) -> list[RunMetrics]:
         """All runs of the study, ordered by configuration."""
-        return [run for group in self.groups for run in group.rows]
+        return [run for group in self.groups for run in group.runs]
 
     @property
     def simulated(self) -> bool:
         """Whether the trials were simulated; a `StudyReport` never mixes fabrics."""
-        return any(run.fabric == "virtual" for run in self.rows)
+        return any(run.fabric == "virtual" for run in self.runs)
 
     @property
     def heading(self) -> str:
@@ -296,14 +296,14 @@ class StudyReport:
         if self.simulated:
             parts.append("in virtual time")
         settings = ", ".join(parts).replace(" s, budget ", " s or ", 1)
-        return "; ".join([f"{self.name}: {settings}", *describe_platform(self.rows)])
+        return "; ".join([f"{self.name}: {settings}", *describe_platform(self.runs)])
 
     @property
     def provenance(self) -> dict[str, str]:
         """The provenance of the runs; values that differ are joined by ``|``."""
         values: dict[str, Counter[str]] = {}
         for group in self.groups:
-            for run in group.rows:
+            for run in group.runs:
                 facts = provenance.flatten_provenance(run.provenance)
                 placements = placement.describe_nodes(run.origin.placement)
                 facts |= {f"node {host}": text for host, text in placements.items()}

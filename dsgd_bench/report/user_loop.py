@@ -45,7 +45,7 @@ class LoopReport(StudyReport):
     @classmethod
     def of(cls, collected: CollectedTrials) -> "LoopReport":
         """Analyze the runs collected from one folder."""
-        configs = tuple(compare_configs(group_runs(collected.rows)))
+        configs = tuple(compare_configs(group_runs(collected.runs)))
         return cls(
             collected.name,
             configs,
@@ -75,11 +75,11 @@ class LoopReport(StudyReport):
         """The name and the shared settings: "runs, training loop: a.py, 4 ranks"."""
         parts = []
         for name, describe in _HEADING_FORMATS.items():
-            values = {run.trial.factors.get(name) for run in self.rows}
+            values = {run.trial.factors.get(name) for run in self.runs}
             if len(values) == 1:
                 parts.append(describe(str(values.pop())))
         settings = f"{self.name}: {', '.join(parts)}".removesuffix(": ")
-        return "; ".join([settings, *describe_platform(self.rows)])
+        return "; ".join([settings, *describe_platform(self.runs)])
 
     @property
     def findings(self) -> list[str]:
@@ -129,7 +129,7 @@ def _describe_waiting(config: ConfigSummary) -> str:
 
 def _collect_warnings(context: WarningContext) -> Iterator[ReportWarning]:
     for config in context.configs:
-        for run in config.group.rows:
+        for run in config.group.runs:
             if run.status == "crashed":
                 yield ReportWarning(
                     "crashed",
@@ -140,7 +140,7 @@ def _collect_warnings(context: WarningContext) -> Iterator[ReportWarning]:
     for path, problem in context.collected.unreadable:
         text = f"{path} cannot be read ({problem}). Delete its folder."
         yield ReportWarning("unreadable", text)
-    if any(run.origin.oversubscribed for run in context.rows):
+    if any(run.origin.oversubscribed for run in context.runs):
         yield ReportWarning(
             "oversubscribed",
             "Ranks shared cores, so their times include waiting for a core. Use at most"

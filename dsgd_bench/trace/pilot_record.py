@@ -52,11 +52,11 @@ class PilotRecord(Struct, frozen=True):
     families: dict[str, Family] = {}
 
     def __post_init__(self) -> None:
-        rows = [  # JSON has no infinity
-            structs.replace(row, epochs=min(row.epochs, row.budget))
-            for row in self.searches
+        searches = [  # JSON has no infinity
+            structs.replace(search, epochs=min(search.epochs, search.budget))
+            for search in self.searches
         ]
-        structs.force_setattr(self, "searches", tuple(rows))
+        structs.force_setattr(self, "searches", tuple(searches))
 
 
 class _Version(Struct):

@@ -169,7 +169,7 @@ def compare_rows(path: Path) -> Iterator[Record]:
     accumulations = {x.trial.algorithm: x.trial.accumulation for x in probed}
     simulations = Simulations(path.parent / "simulations")
     study = calibrate(read_study(path, OVERRIDES), PilotSetup(path.parent / "results"))
-    piloted, rows = resolve.read_rows(study.tables), defaultdict(list)
+    piloted, rows = resolve.read_searches(study.tables), defaultdict(list)
 
     def predict_seconds(form: Trial) -> float:
         epochs = form_choice.predict_samples(form, protocols.SHIPPED, piloted)

@@ -71,9 +71,9 @@ class Task(NamedTuple):
     transfer_ratio: float
 
     @classmethod
-    def of(cls, row: Search) -> "Task":
-        """Return the task of a row."""
-        return cls(row.kind, row.ranks, row.accumulation, row.transfer_ratio)
+    def of(cls, found: Search) -> "Task":
+        """Return the task of a search."""
+        return cls(found.kind, found.ranks, found.accumulation, found.transfer_ratio)
 
     def simplify(self) -> "Task":
         """Return the cheapest task that computes the same models."""
@@ -179,20 +179,23 @@ def search(task: Task, done: Sequence[Search]) -> Search:
 
 
 def find_equal(task: Task, done: Sequence[Search]) -> list[Search]:
-    """Return the rows that compute the same models as a task."""
-    return [row for row in done if Task.of(row).simplify() == task.simplify()]
+    """Return the searches that compute the same models as a task."""
+    return [found for found in done if Task.of(found).simplify() == task.simplify()]
 
 
-def is_current(row: Search) -> bool:
-    """Return whether a row was searched with today's protocol and update rule."""
-    return (row.protocol, row.rule) == (SHIPPED.fingerprint, ALGORITHMS[row.kind].rule)
+def is_current(found: Search) -> bool:
+    """Return whether a search ran with today's protocol and update rule."""
+    return (found.protocol, found.rule) == (
+        SHIPPED.fingerprint,
+        ALGORITHMS[found.kind].rule,
+    )
 
 
-def write_table(rows: Sequence[Search]) -> None:
+def write_table(searches: Sequence[Search]) -> None:
     """Replace the shipped table."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerows([Search.__struct_fields__, *map(structs.astuple, rows)])
+    writer.writerows([Search.__struct_fields__, *map(structs.astuple, searches)])
     files.write_text(SHIPPED.path, text.getvalue())
 
 
@@ -204,20 +207,20 @@ def main() -> None:
     parser.add_argument("--messages", nargs="+", choices=names, default=names)
     parser.add_argument("--kinds", nargs="+", choices=kinds, default=kinds)
     arguments = parser.parse_args()
-    rows = {Task.of(row): row for row in SHIPPED.read_searches()}
+    table = {Task.of(found): found for found in SHIPPED.read_searches()}
     for messages, ranks in product(arguments.messages, arguments.ranks):
         for task in list_tasks(ranks, messages):
-            done = list(filter(is_current, rows.values()))
-            if rows.get(task) in done or task.kind not in arguments.kinds:
+            done = list(filter(is_current, table.values()))
+            if table.get(task) in done or task.kind not in arguments.kinds:
                 continue
             started = time.process_time()
             equal = find_equal(task, done)
-            row = equal[0] if equal else search(task, done)
+            found = equal[0] if equal else search(task, done)
             rule = ALGORITHMS[task.kind].rule
-            rows[task] = structs.replace(row, **task._asdict(), rule=rule)
-            write_table(list(rows.values()))
+            table[task] = structs.replace(found, **task._asdict(), rule=rule)
+            write_table(list(table.values()))
             seconds = time.process_time() - started
-            print(*structs.astuple(rows[task]), f"({seconds:.0f} s)", flush=True)
+            print(*structs.astuple(table[task]), f"({seconds:.0f} s)", flush=True)
 
 
 if __name__ == "__main__":

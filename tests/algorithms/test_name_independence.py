@@ -86,8 +86,8 @@ def analysis_results(
     """Return all analysis results for the runs of an algorithm or of its copy."""
     warm_up = 3 if "warmup" in ALGORITHMS[kind].settings else None
     own = [recorded(COPY if copy else kind, factor, warm_up) for factor in FACTORS]
-    rows = [summarize(trace) for trace in own]
-    lines = compare_configs(group_runs(rows))
+    runs = [summarize(trace) for trace in own]
+    lines = compare_configs(group_runs(runs))
     return {
         "verification": [verify_trace(trace).checks for trace in own],
         "expectations": check_expectations(lines),

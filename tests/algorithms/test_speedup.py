@@ -85,9 +85,9 @@ def allreduce(tmp_path_factory: pytest.TempPathFactory) -> dict[Any, Trace]:
     return dict(zip(keys, simulate(folder, *trials), strict=True))
 
 
-def exponents(rows: list[RunMetrics]) -> list[float]:
+def exponents(runs: list[RunMetrics]) -> list[float]:
     """Return the exponents of the power laws between neighboring runs."""
-    points = [(np.log(row.times.gradients), np.log(row.quality.excess)) for row in rows]
+    points = [(np.log(run.times.gradients), np.log(run.quality.excess)) for run in runs]
     return [(e - f) / (m - n) for (n, f), (m, e) in pairwise(points)]
 
 
@@ -104,8 +104,8 @@ def test_excess_loss_falls_with_square_root_of_gradient_count(
     allreduce: dict[Any, Trace],
 ) -> None:
     for n in (1, 4, 16):
-        rows = [summarize(allreduce[n, gradients]) for gradients in GRADIENTS]
-        assert exponents(rows) == pytest.approx([-0.5], abs=0.06)
+        runs = [summarize(allreduce[n, gradients]) for gradients in GRADIENTS]
+        assert exponents(runs) == pytest.approx([-0.5], abs=0.06)
 
 
 @pytest.mark.slow
@@ -170,14 +170,14 @@ def test_dpsgd_local_model_error_depends_on_graph(
 ) -> None:
     """Along an eigenvector of W with eigenvalue v, the error decays by v - lr."""
     (trace,) = simulate(tmp_path, make_trial("dpsgd", 16, 1024, graph="ring"))
-    row, lr, n = summarize(trace), trace.trial.optimizer.lr, 16
+    run, lr, n = summarize(trace), trace.trial.optimizer.lr, 16
     weights = graphs.make("ring", n).weights()
     factors = (np.sort(np.linalg.eigvalsh(weights))[:-1] - lr) ** 2
     steps = np.arange(65)[:, None]
     spread = lr**2 * ((1 - factors**steps) / (1 - factors)).sum(axis=1) / n
     apart = float(np.trapezoid(spread * (trace.optimum or 0.0))) / 64
-    assert (row.quality.local_excess or 0.0) - (
-        row.quality.excess or 0.0
+    assert (run.quality.local_excess or 0.0) - (
+        run.quality.excess or 0.0
     ) == pytest.approx(apart, rel=0.1)
 
 

@@ -108,24 +108,24 @@ def with_changes(labels: Labels, changes: Labels) -> Labels:
 
 def observe_times(labels: Labels, group: RunGroup) -> Observation:
     """Return the times per epoch of a configuration's runs."""
-    times = {r.trial.seed: r.times.per_epoch for r in group.rows if r.times.per_epoch}
-    averagings = statistics.fmean(row.traffic.exchanges or 0.0 for row in group.rows)
+    times = {r.trial.seed: r.times.per_epoch for r in group.runs if r.times.per_epoch}
+    averagings = statistics.fmean(run.traffic.exchanges or 0.0 for run in group.runs)
     return Observation(labels, epoch=times, averagings=round(averagings, 4))
 
 
 def observe_training(labels: Labels, group: RunGroup) -> Observation:
     """Return the times and final accuracies of a configuration's runs."""
-    rows, facts = group.rows, group.first.trial.facts
+    runs, facts = group.runs, group.first.trial.facts
     counts = group.first.times.steps_per_rank
     is_step_per_gradient = facts and "per-gradient-lr" in facts.traits
-    staleness = [row.staleness.mean or 0.0 for row in rows]
+    staleness = [run.staleness.mean or 0.0 for run in runs]
     return replace(
         observe_times(labels, group),
-        accuracy={r.trial.seed: 100 * a for r in rows if (a := r.quality.accuracy)},
+        accuracy={r.trial.seed: 100 * a for r in runs if (a := r.quality.accuracy)},
         staleness=round(statistics.fmean(staleness), 4),
         steps=round(sum(counts) / max(len(counts), 1)),
         updates=sum(counts) if is_step_per_gradient else None,
-        diverged=any(row.status == "diverged" for row in rows),
+        diverged=any(run.status == "diverged" for run in runs),
     )
 
 

@@ -74,7 +74,7 @@ class UnresolvedRival(NamedTuple):
 def find_no_winner(configs: Sequence[ConfigSummary]) -> NoWinner | None:
     """Return why a sorted condition has no winner, or None if it has one."""
     contenders = list_contenders(configs)
-    runs = [run for config in contenders for run in config.group.rows]
+    runs = [run for config in contenders for run in config.group.runs]
     seconds = median_seconds(contenders[0]) if contenders else inf
     if seconds == inf and any(x.is_unstable and not x.is_control for x in configs):
         return NoWinner.UNSTABLE
@@ -108,7 +108,7 @@ def find_doubts(
 
     names: dict[DoubtKind, list[str]] = {}
     for config in configs:
-        if any(run.trial.id in invalid for run in config.group.rows):
+        if any(run.trial.id in invalid for run in config.group.runs):
             names.setdefault(DoubtKind.INVALID, []).append(config.name)
     if no_winner is None:
         for config in rivals:
@@ -116,7 +116,7 @@ def find_doubts(
                 names.setdefault(DoubtKind.FAULTY_PROBES, []).append(config.name)
         for rival in unresolved:
             names.setdefault(rival.reason, []).append(rival.name)
-        if has_legacy([run for config in configs for run in config.group.rows]):
+        if has_legacy([run for config in configs for run in config.group.runs]):
             names[DoubtKind.LEGACY] = []
     doubts += [Doubt(kind, tuple(dict.fromkeys(own))) for kind, own in names.items()]
     return tuple(doubts)
@@ -126,8 +126,8 @@ def _find_disturbed(rivals: Sequence[ConfigSummary], seconds: float) -> list[Dou
     """Return the most disturbed rival that might beat `seconds` on a quiet machine."""
     suspects = []
     for config in rivals:
-        if median(map(_undisturbed_seconds, config.compared.rows)) < seconds:
-            found = filter(None, (run.times.disturbance for run in config.group.rows))
+        if median(map(_undisturbed_seconds, config.compared.runs)) < seconds:
+            found = filter(None, (run.times.disturbance for run in config.group.runs))
             suspects += [(disturbance, config.algorithm) for disturbance in found]
     if not suspects:
         return []
@@ -159,7 +159,7 @@ def _may_have_faster_form(
 
 def list_faults(config: ConfigSummary, faults: ProbeFaults) -> list[ProbeFault]:
     """Return the faults of the probes that have chosen a configuration's form."""
-    runs = config.group.rows
+    runs = config.group.runs
     return [fault for run in runs for fault in faults.get(run.trial.id, ())]
 
 
@@ -195,7 +195,7 @@ def find_unresolved(
         ]
 
     names = {config.trial.label: config.name for config in configs}
-    listed = {run.trial.id for config in configs for run in config.group.rows}
+    listed = {run.trial.id for config in configs for run in config.group.runs}
     for trial in absent:
         if trial.id in listed or (trial.facts and trial.facts.control):
             continue

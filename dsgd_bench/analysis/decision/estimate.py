@@ -182,7 +182,7 @@ def list_candidates(
 
 def find_record(config: ConfigSummary) -> SeedRecord | None:
     """Return the simulated seeds of a configuration, which any of its runs may hold."""
-    records = [run.seed_record for run in config.group.rows if run.seed_record]
+    records = [run.seed_record for run in config.group.runs if run.seed_record]
     trial = config.trial
     is_skewed = trial.factors.get("problem.shards.by", "even") != "even"
     is_elastic = trial.facts and "center" in trial.facts.traits

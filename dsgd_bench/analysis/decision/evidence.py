@@ -145,13 +145,13 @@ def _add_remedy(result: Result, verdict: Verdict, *, can_confirm: bool) -> Resul
     if getattr(verdict.estimate, "is_deferred", False):
         return replace(result, remedy=Remedy.ESTIMATE)
     pair = choose_pair(verdict.configs, verdict.confirmations) if can_confirm else None
-    if pair and len(pair.leader.compared.rows) <= NEW_SEEDS:
+    if pair and len(pair.leader.compared.runs) <= NEW_SEEDS:
         return replace(result, remedy=Remedy.CONFIRM)
     is_untried = verdict.needs_estimate and verdict.estimate is None
     if is_untried and list_candidates(verdict.configs):
         return replace(result, remedy=Remedy.ESTIMATE)
 
-    runs = min(len(row.group.rows) for row in list_contenders(verdict.rows))
+    runs = min(len(row.group.runs) for row in list_contenders(verdict.rows))
     if verdict.has_confirmation:  # too late for all pairs to agree
         runs = max(runs + NEW_SEEDS, min(LOOK_SHARES))
     looks = count_required_runs(verdict.configs), *LOOK_SHARES

@@ -141,7 +141,7 @@ def _rank_key(config: ConfigSummary) -> tuple[float, bool, float, float]:
     time = median_seconds(config)
     if time < inf:
         return time, config.is_control, 0.0, 0.0
-    share = config.compared.reached / len(config.compared.rows)
+    share = config.compared.reached / len(config.compared.runs)
     return inf, not config.has_result, -share, read_final_loss(config)
 
 
@@ -174,7 +174,7 @@ def _compare_rows(
     certainty = Certainty.INCONCLUSIVE if undecided or close else Certainty.SIGNIFICANT
     if tied:
         certainty = Certainty.TIE
-    elif all(len(config.group.rows) == 1 for config in forms):
+    elif all(len(config.group.runs) == 1 for config in forms):
         certainty = Certainty.SINGLE_RUN
     verdict = replace(
         verdict,

@@ -134,7 +134,7 @@ class Verdict:
         if self.winner is None or kinds:
             return False
         is_confirmed = any(x.is_complete for x in self.confirmations)
-        return not is_confirmed and len(self.winner.compared.rows) < NEW_SEEDS
+        return not is_confirmed and len(self.winner.compared.runs) < NEW_SEEDS
 
     @property
     def unconfirmed(self) -> ConfigSummary | None:

@@ -266,12 +266,12 @@ def _findings(
 
 def _why_vacuous(expectation: Expectation, summary: ConfigSummary) -> str:
     """Return why a configuration gives a check nothing to test, or ``""``."""
-    rows = summary.group.rows
-    if rows[0].trial.participants == 1:
+    runs = summary.group.runs
+    if runs[0].trial.participants == 1:
         return "a single worker does not communicate"
     if not expectation.ends_at_target:
-        rows = tuple(replace(row, target=TargetMetrics()) for row in rows)
-    phase, *others = map(unfinished_phase, rows)
+        runs = tuple(replace(run, target=TargetMetrics()) for run in runs)
+    phase, *others = map(unfinished_phase, runs)
     return f"the algorithm was still in {phase.name}" if phase and all(others) else ""
 
 
@@ -284,4 +284,4 @@ def _is_retuned(summary: ConfigSummary) -> bool:
 def _stops_early(summary: ConfigSummary) -> bool:
     """Return whether a run of the configuration or its baseline ended at the target."""
     baseline = summary.baseline or summary.group
-    return any(row.stopped_at_target for row in (*summary.group.rows, *baseline.rows))
+    return any(run.stopped_at_target for run in (*summary.group.runs, *baseline.runs))

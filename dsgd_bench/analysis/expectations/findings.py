@@ -173,15 +173,15 @@ def straggler_configs(
 ) -> Iterator[tuple[ConfigSummary, RunGroup, float]]:
     """Yield (summary, baseline, factor) wherever only some workers are slow."""
     for summary in summaries:
-        row = summary.group.first
-        has_stragglers = 0 < row.trial.slow_ranks < row.trial.workers
+        run = summary.group.first
+        has_stragglers = 0 < run.trial.slow_ranks < run.trial.workers
         if (
             has_stragglers
             and summary.baseline
-            and row.trial.slow_factor
-            and row.trial.slow_factor > 1.0
+            and run.trial.slow_factor
+            and run.trial.slow_factor > 1.0
         ):
-            yield summary, summary.baseline, row.trial.slow_factor
+            yield summary, summary.baseline, run.trial.slow_factor
 
 
 def step_time_range(baseline: RunGroup, factor: float) -> tuple[float, float]:
@@ -196,12 +196,12 @@ def step_time_range(baseline: RunGroup, factor: float) -> tuple[float, float]:
 
 
 PerRankMetric = Callable[[RunMetrics], Sequence[float]]
-"""Accessor for a per-worker metric: ``lambda row: row.staleness.per_rank``."""
+"""Accessor for a per-worker metric: ``lambda run: run.staleness.per_rank``."""
 
 
 def per_rank_medians(group: RunGroup, metric: PerRankMetric) -> list[float]:
     """Return each worker's median of a per-worker metric over the runs."""
-    runs = [values for row in group.rows if (values := metric(row))]
+    runs = [values for run in group.runs if (values := metric(run))]
     return (
         [median(rank_values) for rank_values in zip(*runs, strict=True)] if runs else []
     )
@@ -229,11 +229,11 @@ def describe_run_conditions(summary: ConfigSummary) -> str:
     parts = [f"{_format_time_fractions(summary.group)} of the time"]
     if summary.baseline and summary.baseline is not summary.group:
         parts.append(f"without slowdown {_format_time_fractions(summary.baseline)}")
-    row = summary.group.first
-    if row.origin.oversubscribed:
-        cores = row.origin.cores or "fewer"
-        parts.append(f"{row.trial.ranks} ranks share {cores} cores")
-    steps = [count for row in summary.group.rows for count in row.times.steps_per_rank]
+    run = summary.group.first
+    if run.origin.oversubscribed:
+        cores = run.origin.cores or "fewer"
+        parts.append(f"{run.trial.ranks} ranks share {cores} cores")
+    steps = [count for run in summary.group.runs for count in run.times.steps_per_rank]
     if steps:
         fewest, most = min(steps), max(steps)
         step_range = f"{fewest} to {most}" if fewest < most else f"{most}"

@@ -71,11 +71,11 @@ def check_asynchronous_slowdown(
 ) -> Iterator[ExpectationFinding]:
     """Check that an asynchronous algorithm loses only the straggler's throughput."""
     for summary, baseline, factor in straggler_configs(summaries):
-        row = summary.group.first
+        run = summary.group.first
         if _runs_independently(summary) and summary.relative_to_baseline:
             low, high = (
                 straggler.predicted_slowdown(
-                    row.trial.workers, row.trial.slow_ranks, s, synchronous=False
+                    run.trial.workers, run.trial.slow_ranks, s, synchronous=False
                 )
                 for s in step_time_range(baseline, factor)
             )
@@ -94,7 +94,7 @@ def check_step_ratio(
     for summary, baseline, factor in straggler_configs(summaries):
         if _runs_independently(summary):
             stragglers, others = split_by_straggler(
-                summary, lambda row: row.times.steps_per_rank
+                summary, lambda run: run.times.steps_per_rank
             )
             low, high = step_time_range(baseline, factor)
             straggler_steps, other_steps = mean(stragglers), mean(others)
@@ -111,17 +111,17 @@ def check_step_ratio(
 def check_overlap(summaries: Sequence[ConfigSummary]) -> Iterator[ExpectationFinding]:
     """Compare the time per epoch of overlapped and non-overlapped variants."""
     for summary in summaries:
-        algorithm, row = facts_of(summary), summary.group.first
+        algorithm, run = facts_of(summary), summary.group.first
         sequential_kind = algorithm.overlapped_form_of if algorithm else ""
-        for other in summaries if row.trial.slow_factor == 1.0 else ():
-            other_row = other.group.first
-            same_condition = (summary.case, row.trial.slowdown) == (
+        for other in summaries if run.trial.slow_factor == 1.0 else ():
+            other_run = other.group.first
+            same_condition = (summary.case, run.trial.slowdown) == (
                 other.case,
-                other_row.trial.slowdown,
+                other_run.trial.slowdown,
             )
-            if not same_condition or sequential_kind != other_row.trial.algorithm:
+            if not same_condition or sequential_kind != other_run.trial.algorithm:
                 continue
-            if _differ_by_tuning(row.trial, other_row.trial):
+            if _differ_by_tuning(run.trial, other_run.trial):
                 yield not_checked(summary, "tuning chose different settings")
             else:
                 overlapped, sequential = (
@@ -142,11 +142,11 @@ def check_faster_to_target(
     """Compare the time to the target with AllReduce-SGD's under a slowdown."""
     for config, _, factor in straggler_configs(summaries):
         summary = _with_reference(config, summaries)
-        row = summary.group.first
+        run = summary.group.first
         if (
             factor < MIN_DECISIVE_FACTOR
-            or row.trial.keeps_step is not False
-            or not row.trial.target
+            or run.trial.keeps_step is not False
+            or not run.trial.target
         ):
             continue
         if (algorithm := facts_of(summary)) and algorithm.control:
@@ -190,7 +190,7 @@ def _with_reference(
     if summary.reference or not (forms := _list_references(summary, summaries)):
         return summary
     reference = min(forms, key=median_of_all_runs).group
-    pairs = pair_by_repeat(summary.group.rows, reference.rows, censored_time_to_target)
+    pairs = pair_by_repeat(summary.group.runs, reference.runs, censored_time_to_target)
     comparison = compare_pairs(pairs)
     ratio = comparison.ratio if comparison else None
     return replace(summary, reference=reference, relative_to_reference=ratio)
@@ -275,7 +275,7 @@ def check_server_waiting(
 ) -> Iterator[ExpectationFinding]:
     """Check that the workers of an asynchronous server wait only for the server."""
     for summary, baseline, _ in straggler_configs(summaries):
-        algorithm, row = facts_of(summary), summary.group.first
+        algorithm, run = facts_of(summary), summary.group.first
         if (
             algorithm
             and algorithm.waits_for == "servers"
@@ -287,8 +287,8 @@ def check_server_waiting(
                 _waiting_percent(summary.group),
                 high=before + 100 * MAX_WAITING_FRACTION,
             )
-            rank = summary.group.median(lambda row: row.times.waited_for)
-            if rank is not None and rank < row.trial.workers:
+            rank = summary.group.median(lambda run: run.times.waited_for)
+            if rank is not None and rank < run.trial.workers:
                 finding = mark_failed(
                     finding, f"rank {rank:.0f}, a worker, caused the most waits"
                 )
@@ -300,19 +300,19 @@ def check_straggler_waiting(
 ) -> Iterator[ExpectationFinding]:
     """Check that workers that keep in step wait for the straggler."""
     for summary, _, _ in straggler_configs(summaries):
-        algorithm, row = facts_of(summary), summary.group.first
+        algorithm, run = facts_of(summary), summary.group.first
         if not algorithm or not algorithm.keeps_step:
             continue
         stragglers, others = split_by_straggler(
-            summary, lambda row: row.times.waiting_per_rank
+            summary, lambda run: run.times.waiting_per_rank
         )
         if not stragglers:
             yield not_checked(summary, NOT_MEASURED)
             continue
         finding = check_range(summary, 100 * max(stragglers), high=100 * min(others))
-        rank = summary.group.median(lambda row: row.times.waited_for)
+        rank = summary.group.median(lambda run: run.times.waited_for)
         waits_for_all = algorithm.waits_for == "all"
-        if waits_for_all and rank is not None and rank not in row.trial.slow:
+        if waits_for_all and rank is not None and rank not in run.trial.slow:
             finding = mark_failed(finding, f"rank {rank:.0f} caused the most waits")
         yield finding
 

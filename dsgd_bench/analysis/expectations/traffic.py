@@ -30,9 +30,9 @@ LARGE_WEIGHT_REASON = (
 )
 
 
-def _declared_models(algorithm: Algorithm, row: RunMetrics) -> tuple[float, float]:
+def _declared_models(algorithm: Algorithm, run: RunMetrics) -> tuple[float, float]:
     """Return the range of a worker's traffic per gradient, in unrounded models."""
-    trial = row.trial
+    trial = run.trial
     low, high = algorithm.models(algorithm.setup(trial.settings, trial.participants))
     dtype = trial.factors.get("problem.dtype", "float32")
     fraction = communication.sent_fraction(trial.settings, dtype)
@@ -40,7 +40,7 @@ def _declared_models(algorithm: Algorithm, row: RunMetrics) -> tuple[float, floa
 
 
 def models_per_gradient(
-    algorithm: Algorithm, row: RunMetrics, exchanges: float | None
+    algorithm: Algorithm, run: RunMetrics, exchanges: float | None
 ) -> tuple[float, float]:
     """Return the minimum and maximum number of models a worker sends per gradient.
 
@@ -48,12 +48,12 @@ def models_per_gradient(
     ----------
     algorithm : Algorithm
         The algorithm, which declares its communication cost.
-    row : RunMetrics
+    run : RunMetrics
         A run, which supplies the settings and the number of ranks.
     exchanges : float or None
         Measured pairwise exchanges per gradient, used if the cost has no upper limit.
     """
-    minimum, maximum = _declared_models(algorithm, row)
+    minimum, maximum = _declared_models(algorithm, run)
     if maximum == inf:  # one model per exchange
         return exchanges or 0.0, exchanges or 0.0
     return minimum, maximum
@@ -64,48 +64,48 @@ def check_worker_traffic(
 ) -> Iterator[ExpectationFinding]:
     """Compare the workers' traffic per gradient with the declared cost."""
     for summary in summaries:
-        algorithm, row = facts_of(summary), summary.group.first
-        if algorithm is None or algorithm.models_sent is None or row.trial.workers < 2:
+        algorithm, run = facts_of(summary), summary.group.first
+        if algorithm is None or algorithm.models_sent is None or run.trial.workers < 2:
             continue
-        sent = summary.group.median(lambda row: row.traffic.bytes_out)
-        if not row.traffic.model_bytes or sent is None:
+        sent = summary.group.median(lambda run: run.traffic.bytes_out)
+        if not run.traffic.model_bytes or sent is None:
             yield not_checked(
                 summary, NO_SIZE_REASON if sent is not None else NOT_MEASURED
             )
             continue
-        exchanges = summary.group.median(lambda row: row.traffic.exchanges)
-        low, high = models_per_gradient(algorithm, row, exchanges)
+        exchanges = summary.group.median(lambda run: run.traffic.exchanges)
+        low, high = models_per_gradient(algorithm, run, exchanges)
         why = "the run ended early, or its byte counts are wrong"
         above_declared = (
-            row.fabric == "virtual" and sent > high * row.traffic.model_bytes
+            run.fabric == "virtual" and sent > high * run.traffic.model_bytes
         )
         if above_declared and "push-sum" in algorithm.traits:
             why = LARGE_WEIGHT_REASON
         if other := algorithm.other_traffic:
             low, high, why = other.models, other.models, other.why
-        slack = _last_round_tolerance(high, row)
+        slack = _last_round_tolerance(high, run)
         weight_bytes = ceil(high) * WEIGHT_BYTES * ("push-sum" in algorithm.traits)
         # `sent` excludes exchanges that overlap the last step and end after it.
-        drained = summary.group.median(lambda row: row.traffic.drained) or 0.0
+        drained = summary.group.median(lambda run: run.traffic.drained) or 0.0
         yield check_range(
             summary,
-            sent / row.traffic.model_bytes,
+            sent / run.traffic.model_bytes,
             low=max(
                 low * (1 - TRAFFIC_TOLERANCE)
                 - slack
-                - drained / row.traffic.model_bytes,
+                - drained / run.traffic.model_bytes,
                 0.0,
             ),
             high=high * (1 + TRAFFIC_TOLERANCE)
             + slack
-            + weight_bytes / row.traffic.model_bytes,
+            + weight_bytes / run.traffic.model_bytes,
             why=why,
         )
 
 
 SERVER_DIRECTIONS: Mapping[str, Metric] = {
-    "received": lambda row: row.traffic.server_in,
-    "sent": lambda row: row.traffic.server_out,
+    "received": lambda run: run.traffic.server_in,
+    "sent": lambda run: run.traffic.server_out,
 }
 
 
@@ -114,28 +114,28 @@ def check_server_traffic(
 ) -> Iterator[ExpectationFinding]:
     """Compare the total traffic of the servers with the workers' declared cost."""
     for summary in summaries:
-        algorithm, row = facts_of(summary), summary.group.first
-        if algorithm is None or not row.trial.servers:
+        algorithm, run = facts_of(summary), summary.group.first
+        if algorithm is None or not run.trial.servers:
             continue
-        low, high = _declared_models(algorithm, row)
+        low, high = _declared_models(algorithm, run)
         if high == inf:  # undeclared, or declared to be a result of the run
             continue
         for direction, metric in SERVER_DIRECTIONS.items():
             if direction == "sent" and "restarts" in algorithm.traits:
                 continue  # a model per update and worker, not per gradient
             transferred = summary.group.median(metric)
-            if not row.traffic.model_bytes or transferred is None:
+            if not run.traffic.model_bytes or transferred is None:
                 yield not_checked(
                     summary, NO_SIZE_REASON if transferred is not None else NOT_MEASURED
                 )
                 continue
-            slack = _last_round_tolerance(high, row)
+            slack = _last_round_tolerance(high, run)
             # A server's last answer before each pause is not part of any step.
-            drained = summary.group.median(lambda row: row.traffic.server_drained) or 0
-            late = drained / row.traffic.model_bytes if direction == "sent" else 0.0
+            drained = summary.group.median(lambda run: run.traffic.server_drained) or 0
+            late = drained / run.traffic.model_bytes if direction == "sent" else 0.0
             finding = check_range(
                 summary,
-                transferred / row.traffic.model_bytes,
+                transferred / run.traffic.model_bytes,
                 low=low * (1 - TRAFFIC_TOLERANCE) - max(slack, late),
                 high=high * (1 + TRAFFIC_TOLERANCE) + slack,
                 why="the traffic of servers and workers differs",
@@ -143,7 +143,7 @@ def check_server_traffic(
             yield replace(finding, subject=f"{finding.subject}, {direction}")
 
 
-def _last_round_tolerance(expected: float, row: RunMetrics) -> float:
+def _last_round_tolerance(expected: float, run: RunMetrics) -> float:
     """Return the tolerance, in models per gradient, for an unrecorded last round."""
-    gradients = sum(row.times.steps_per_rank)
-    return ceil(expected) * row.trial.workers / gradients if gradients else 0.0
+    gradients = sum(run.times.steps_per_rank)
+    return ceil(expected) * run.trial.workers / gradients if gradients else 0.0

@@ -27,14 +27,14 @@ MIN_GRADIENT_RATIO = 2
 """Minimum ratio of a curve's largest to smallest gradient count for fitting a slope."""
 
 
-def average_model_excess(row: RunMetrics) -> float | None:
+def average_model_excess(run: RunMetrics) -> float | None:
     """Return the excess loss of the average model."""
-    return row.quality.excess
+    return run.quality.excess
 
 
-def local_model_excess(row: RunMetrics) -> float | None:
+def local_model_excess(run: RunMetrics) -> float | None:
     """Return the mean excess loss of the workers' local models."""
-    return row.quality.local_excess
+    return run.quality.local_excess
 
 
 @dataclass(frozen=True)
@@ -47,22 +47,22 @@ class ScalingCurve:
         Label of the algorithm and of any other settings that the study varies.
     workers : int
         Number of ranks that compute gradients.
-    rows : tuple of RunMetrics
+    runs : tuple of RunMetrics
         The runs, all of which have a positive `excess`.
     """
 
     algorithm: str
     workers: int
-    rows: tuple[RunMetrics, ...]
+    runs: tuple[RunMetrics, ...]
 
     @property
     def gradients(self) -> tuple[int, ...]:
         """Total number of gradients of each run."""
-        return tuple(row.times.gradients for row in self.rows)
+        return tuple(run.times.gradients for run in self.runs)
 
     def excess(self, metric: Metric) -> tuple[float, ...]:
         """Return `average_model_excess` or `local_model_excess`, one number per run."""
-        return tuple(metric(row) or 0.0 for row in self.rows)
+        return tuple(metric(run) or 0.0 for run in self.runs)
 
     def slope(self, metric: Metric) -> float:
         """Return the exponent of a power law fitted to an excess loss metric.
@@ -86,7 +86,7 @@ class ScalingCurve:
     def seconds_to(self, excess: float) -> float | None:
         """Return the run time needed for an excess loss, interpolated as `steps_to`."""
         return self._interpolate(
-            excess, [row.quality.curve[-1][0] for row in self.rows]
+            excess, [run.quality.curve[-1][0] for run in self.runs]
         )
 
     def _interpolate(self, excess: float, values: Sequence[float]) -> float | None:
@@ -97,43 +97,43 @@ class ScalingCurve:
         return exp(float(np.interp(log(excess), log_excess, log_values)))
 
 
-def scaling_curves(rows: Sequence[RunMetrics]) -> list[ScalingCurve]:
+def scaling_curves(runs: Sequence[RunMetrics]) -> list[ScalingCurve]:
     """Return a study's curves, by algorithm in order of appearance, then by workers.
 
     The list is empty unless the study varies both the number of workers and the number
     of gradients, and the optimal loss is known.
     """
     usable = [
-        row
-        for row in rows
-        if (row.quality.excess or 0.0) > 0.0
-        and (row.quality.local_excess or 0.0) > 0.0
-        and row.quality.curve
-        and not row.stopped_at_target
+        run
+        for run in runs
+        if (run.quality.excess or 0.0) > 0.0
+        and (run.quality.local_excess or 0.0) > 0.0
+        and run.quality.curve
+        and not run.stopped_at_target
     ]
     varying = [
         name
-        for name in labels.varying_fixed_keys([row.trial for row in usable])
+        for name in labels.varying_fixed_keys([run.trial for run in usable])
         if not name.startswith(CURVE_PREFIXES)
     ]
-    varies_slowdown = len({row.trial.slowdown for row in usable}) > 1
-    rows_by_curve: dict[tuple[str, int], list[RunMetrics]] = {}
-    for row in usable:
-        factors = row.trial.fixed_factors
-        parts = [row.trial.label, labels.format_settings(factors, varying)]
-        if varies_slowdown and row.trial.slowdown != "none":
-            parts.append(row.trial.slowdown)
+    varies_slowdown = len({run.trial.slowdown for run in usable}) > 1
+    runs_by_curve: dict[tuple[str, int], list[RunMetrics]] = {}
+    for run in usable:
+        factors = run.trial.fixed_factors
+        parts = [run.trial.label, labels.format_settings(factors, varying)]
+        if varies_slowdown and run.trial.slowdown != "none":
+            parts.append(run.trial.slowdown)
         name = ", ".join(part for part in parts if part)
-        rows_by_curve.setdefault((name, row.trial.workers), []).append(row)
-    names = list(dict.fromkeys(name for name, _ in rows_by_curve))
+        runs_by_curve.setdefault((name, run.trial.workers), []).append(run)
+    names = list(dict.fromkeys(name for name, _ in runs_by_curve))
     result = [
         ScalingCurve(
             name,
             workers,
-            tuple(sorted(curve_rows, key=lambda row: row.times.gradients)),
+            tuple(sorted(curve_runs, key=lambda run: run.times.gradients)),
         )
-        for (name, workers), curve_rows in sorted(
-            rows_by_curve.items(),
+        for (name, workers), curve_runs in sorted(
+            runs_by_curve.items(),
             key=lambda item: (names.index(item[0][0]), item[0][1]),
         )
     ]

@@ -63,12 +63,12 @@ def published_points(facts: Facts | None) -> list[PaperPoint]:
 
 def paper_slowdown(group: RunGroup) -> float | None:
     """Return the paper's ratio if the group matches its setup; otherwise None."""
-    row = group.first
-    if row.trial.workers != PAPER_RANKS or row.trial.slow_ranks > PAPER_STRAGGLERS:
+    run = group.first
+    if run.trial.workers != PAPER_RANKS or run.trial.slow_ranks > PAPER_STRAGGLERS:
         return None
-    ratios = {point.factor: point.ratio for point in published_points(row.trial.facts)}
+    ratios = {point.factor: point.ratio for point in published_points(run.trial.facts)}
     return (
-        ratios.get(row.trial.slow_factor) if row.trial.slow_factor is not None else None
+        ratios.get(run.trial.slow_factor) if run.trial.slow_factor is not None else None
     )
 
 

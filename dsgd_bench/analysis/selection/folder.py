@@ -69,7 +69,7 @@ class Selection(NamedTuple):
     left_out : frozenset of str
         Ids of the trials that do not belong to the latest settings.
     without_run : tuple of AbsentTrial
-        The selected trials that have no row.
+        The selected trials that have no run.
     missing : dict of str to str
         Id and description of the selected trials that have no folder.
     revised : frozenset of str
@@ -91,7 +91,7 @@ class Selection(NamedTuple):
 def select_in_folder(
     folder: Path,
     ids: Mapping[TrialFolder, str],
-    rows: Sequence[RunMetrics],
+    runs: Sequence[RunMetrics],
     *,
     is_simulated: bool,
     viewpoint: Viewpoint = LATEST,
@@ -104,7 +104,7 @@ def select_in_folder(
         The study folder.
     ids : mapping of TrialFolder to str
         The id of each trial that has started.
-    rows : sequence of RunMetrics
+    runs : sequence of RunMetrics
         The runs of those that have ended.
     is_simulated : bool
         Whether these trials are the simulated ones.
@@ -116,19 +116,19 @@ def select_in_folder(
     TraceError
         If the record of commands cannot be read.
     """
-    runs = {run.trial.id: run for run in rows}
-    study = rows[0].trial.study if rows else folder.name
+    runs_by_id = {run.trial.id: run for run in runs}
+    study = runs[0].trial.study if runs else folder.name
     known: dict[str, Trial] = {}
     folders = {name: place for place, name in ids.items()}
     progress = _read_lists(folder)
     progress |= dict.fromkeys(folders, Progress.STARTED)
-    progress |= dict.fromkeys(runs, Progress.ENDED)
+    progress |= dict.fromkeys(runs_by_id, Progress.ENDED)
 
     def describe(trial: Trial) -> Candidate:
         info = trial_info(trial, study)
         known.setdefault(info.id, trial)
-        if info.id in runs:
-            info = replace(info, nodes=runs[info.id].trial.nodes)
+        if info.id in runs_by_id:
+            info = replace(info, nodes=runs_by_id[info.id].trial.nodes)
         state = progress.get(info.id, Progress.UNLISTED)
         return Candidate(info, _locate_plugins(trial), state)
 
@@ -136,15 +136,17 @@ def select_in_folder(
     unrecorded = []
     for place, name in ids.items():
         if name not in known and (trial := read_trial(place)):
-            stored = StoredTrial(place, describe(trial), trial.nodes, runs.get(name))
+            stored = StoredTrial(
+                place, describe(trial), trial.nodes, runs_by_id.get(name)
+            )
             unrecorded.append(stored)
-    selected = _select_runs([*requests, *infer_requests(unrecorded)], runs)
+    selected = _select_runs([*requests, *infer_requests(unrecorded)], runs_by_id)
 
     measured = {
-        _identify_seed(selected[name]) for name in selected.keys() & runs.keys()
+        _identify_seed(selected[name]) for name in selected.keys() & runs_by_id.keys()
     }
     without_run = []
-    for name in sorted(selected.keys() - runs.keys()):
+    for name in sorted(selected.keys() - runs_by_id.keys()):
         reason = _explain_absence(folders.get(name))
         if reason and _identify_seed(selected[name]) not in measured:
             without_run.append(AbsentTrial(selected[name], reason))
@@ -291,23 +293,23 @@ def _explain_absence(folder: TrialFolder | None) -> AbsenceReason | None:
     return "failed" if folder.error.exists() else "unfinished"
 
 
-def list_unusable(rows: Sequence[RunMetrics]) -> list[AbsentTrial]:
-    """Return the trials that have a row, but no measurements."""
+def list_unusable(runs: Sequence[RunMetrics]) -> list[AbsentTrial]:
+    """Return the trials that have a run, but no measurements."""
     return [
         AbsentTrial(run.trial, UNUSABLE_STATUSES[run.status])
-        for run in rows
+        for run in runs
         if run.status in UNUSABLE_STATUSES
     ]
 
 
 def separate_repeated_seeds(
-    rows: Sequence[RunMetrics], left_out: Collection[str]
+    runs: Sequence[RunMetrics], left_out: Collection[str]
 ) -> list[RunMetrics]:
     """Make a separate case of each run whose seed its configuration has run again."""
     tagged = {}
-    for group in group_runs(rows):
-        seen = Counter(x.trial.seed for x in group.rows if x.trial.id not in left_out)
-        for run in group.rows:
+    for group in group_runs(runs):
+        seen = Counter(x.trial.seed for x in group.runs if x.trial.id not in left_out)
+        for run in group.runs:
             if run.trial.id not in left_out:
                 continue
             if count := seen[run.trial.seed]:
@@ -315,4 +317,4 @@ def separate_repeated_seeds(
                 trial = replace(run.trial, factors=factors)
                 tagged[trial.id] = replace(run, trial=trial)
             seen[run.trial.seed] += 1
-    return [tagged.get(run.trial.id, run) for run in rows]
+    return [tagged.get(run.trial.id, run) for run in runs]

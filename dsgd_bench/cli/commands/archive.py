@@ -45,14 +45,14 @@ def execute(arguments: argparse.Namespace) -> int:
 
     policy = PublishingPolicy(names=arguments.include_names)
     for folder in arguments.results:
-        runs = run_set.read_runs(folder)
-        added = archive.add_runs(arguments.to, runs, policy)
+        stored = run_set.read_runs(folder)
+        added = archive.add_runs(arguments.to, stored, policy)
         new = pluralize(added, "run")
-        known = len(runs.rows) - added
+        known = len(stored.runs) - added
         printing.print_line(
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
-        printing.print_lines(runs.exclusion_messages())
+        printing.print_lines(stored.exclusion_messages())
     if unfiltered := archive.count_unfiltered(arguments.to):
         printing.print_line(
             f"warning: {arguments.to} has {pluralize(unfiltered, 'run')} with "

@@ -38,7 +38,7 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     if (options := forms.read_options(tables)) is None:
         return list(trials)
     rows, slower = defaultdict(list), set[int]()
-    piloted = resolve.read_rows(tables)
+    piloted = resolve.read_searches(tables)
     for trial in trials:
         if forms.is_large(trial, options):
             is_known = _has_known_links(trial)
@@ -94,7 +94,7 @@ def predict_samples(
     trial: Trial, protocol: Protocol | None, piloted: Sequence[Search]
 ) -> float:
     """Return a multiple of the samples to the target, by the pilot or the searches."""
-    search = searches.find_pilot_row(trial, piloted) if piloted else None
+    search = searches.find_pilot_search(trial, piloted) if piloted else None
     if protocol and not search:
         search = searches.find_search(trial, protocol)
     if search is None:

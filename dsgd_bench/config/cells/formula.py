@@ -75,20 +75,20 @@ CONSTANTS = {
 
 
 def derive_search(trial: Trial, kind: str) -> Search | None:
-    """Return the settings for a trial as a row of `kind`, if the formula has that."""
+    """Return the settings for a trial as a search, if the formula has its `kind`."""
     if kind not in CONSTANTS:
         return None
     ranks, count = trial.ranks, trial.compute.accumulation
     if not ALGORITHMS[kind].loses_messages:
-        return derive_row(trial, kind, ranks, count)
+        return derive_at_size(trial, kind, ranks, count)
     ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
     if ratio is None and trial.compute.parameters:
         # On unknown links, each accumulation assumes a load at which it would be best.
         ratio = count * count / 2 / max(1, ranks - 1)
-    return derive_row(trial, kind, ranks, count, ratio or protocols.SMALL_RATIO)
+    return derive_at_size(trial, kind, ranks, count, ratio or protocols.SMALL_RATIO)
 
 
-def derive_row(
+def derive_at_size(
     trial: Trial, kind: str, ranks: int, accumulation: int, transfer_ratio: float = 0.0
 ) -> Search:
     """Return the settings for the problem and the slowdown of a trial, at any size.

@@ -209,8 +209,10 @@ def _list_options(row: Sequence[Trial], tables: Table) -> tuple[FormOption, ...]
     is_synchronous = ALGORITHMS[first.algorithm.kind].synchronous
     if first.protocol and not (is_synchronous or _follows_formula(first)):
         table = protocols.find_for(first).tabulated.read_searches()
-        ratios = sorted({searches.read_ratio(first, row) for row in table} - {0.0})
-    options, piloted = [], resolve.read_rows(tables)
+        ratios = sorted(
+            {searches.read_ratio(first, search) for search in table} - {0.0}
+        )
+    options, piloted = [], resolve.read_searches(tables)
     for ratio in ratios:
         placed = [_with_ratio(trial, ratio) for trial in row] if ratio else row
         for trial in resolve.follow_networks(placed, tables):

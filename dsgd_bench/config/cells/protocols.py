@@ -26,9 +26,9 @@ SEARCHED_FIELDS = "version", "name", "problem", "optimizer", "measure", "setting
 
 
 class Search(Struct, frozen=True):
-    """One row of a table of searches.
+    """The stored result of a learning-rate search: one entry of a table of searches.
 
-    A row also holds for workers of several ranks. They count as its `ranks`, and
+    A search also holds for workers of several ranks. They count as its `ranks`, and
     `Trial.step_rank_batches` as its `accumulation`.
 
     Attributes
@@ -86,7 +86,7 @@ class Protocol(Struct, frozen=True):
     takes_additions : bool
         Whether it gets the forms and conditions that later releases add, and searched
         settings for workers of several ranks.
-    pilots_each_row : bool
+    pilots_each_algorithm : bool
         Whether a pilot gives each algorithm and each problem its own settings.
     trims_tables : bool
         Whether a table for a regression is scaled without its outliers.
@@ -118,7 +118,7 @@ class Protocol(Struct, frozen=True):
     settings: dict[str, Table]
     is_recorded: bool = True
     takes_additions: bool = True
-    pilots_each_row: bool = True
+    pilots_each_algorithm: bool = True
     trims_tables: bool = True
     accepts_defaults: bool = True
     keeps_form: bool = False
@@ -148,7 +148,7 @@ class Protocol(Struct, frozen=True):
         return find_version(self.table_version) or self
 
     def read_searches(self) -> tuple[Search, ...]:
-        """Return the rows of the table, which a process reads only once."""
+        """Return the searches of the table, which a process reads only once."""
         return _read_table(self.path) if self.name else ()
 
 
@@ -173,7 +173,7 @@ FORMER = Protocol(
     settings=SHIPPED.settings,
     is_recorded=False,
     takes_additions=False,
-    pilots_each_row=False,
+    pilots_each_algorithm=False,
     trims_tables=False,
     accepts_defaults=False,
     keeps_form=True,

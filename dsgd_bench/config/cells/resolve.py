@@ -21,9 +21,9 @@ from dsgd_bench.spec import schema
 from dsgd_bench.spec.trial import BudgetSpec, ProblemSpec, Study, Trial
 from dsgd_bench.spec.tuning import Origin, PilotSpec
 
-PILOT, ROWS, PROBLEMS = "pilot", "searches", "problems"
-"""The table into which `study.pilot` writes its choices, its key for rows, and its key
-for one such table per part of the study; see `problem_parts`."""
+PILOT, SEARCHES, PROBLEMS = "pilot", "searches", "problems"
+"""The table into which `study.pilot` writes its choices, its key for searches, and its
+key for one such table per part of the study; see `problem_parts`."""
 
 TARGET, BUDGET, SAMPLE = "measure.target", "study.budget", "measure.sample"
 LR, MOMENTUM, SCALING = "optimizer.lr", "optimizer.momentum", "optimizer.scaling"
@@ -81,7 +81,9 @@ class Sources:
         if not self.defaults:
             return trial
         origins = {name: self._find_origin(cell, key) for name, key in KEYS.items()}
-        is_current = trial.protocol and (self.is_searched or _list_rows(self.tables))
+        is_current = trial.protocol and (
+            self.is_searched or _list_searches(self.tables)
+        )
         if is_current and writes_rate(cell.get("optimizer", {})):
             origins["rate"] = "written"
         trial = structs.replace(trial, origins=origins)
@@ -162,7 +164,7 @@ def list_for_pilot(study: Study) -> list[str]:
 def needs_pilot(study: Study) -> bool:
     """Return whether that pilot has yet to choose a key, a rate or a family."""
     unsearched = [x for x in study.trials if x.origins.get("rate") == "default"]
-    is_added = any(searches.takes_pilot_row(trial, "sgd") for trial in unsearched)
+    is_added = any(searches.takes_pilot_search(trial, "sgd") for trial in unsearched)
     is_due = is_added or any(x.origins and has_unknown_family(x) for x in study.trials)
     return bool(list_for_pilot(study)) or (is_due and PILOT not in study.tables)
 
@@ -171,35 +173,37 @@ def follow_networks(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Return the trials with the searches for their networks, which have changed."""
     plain = [trial for trial in trials if trial.choice is None]
     searched = [searches.apply(x) if searches.has_search(x) else x for x in plain]
-    followed = iter(apply_rows(searched, tables))
+    followed = iter(apply_searches(searched, tables))
     # A choice of forms has the settings for every network.
     return [trial if trial.choice else next(followed) for trial in trials]
 
 
-def apply_rows(trials: Sequence[Trial], tables: Table) -> list[Trial]:
-    """Return the trials with the settings of the pilot's rows for their networks."""
-    if not (rows := read_rows(tables)):
+def apply_searches(trials: Sequence[Trial], tables: Table) -> list[Trial]:
+    """Return the trials with the pilot's searches for their networks applied."""
+    if not (piloted := read_searches(tables)):
         return list(trials)
     kind = _list_tables(tables, LR)[0].get("kind", "sgd")
     is_searched = find_searched(tables) is not None
     return [
-        searches.apply_pilot(trial, rows, is_searched=is_searched)
-        if searches.takes_pilot_row(trial, kind)
+        searches.apply_pilot(trial, piloted, is_searched=is_searched)
+        if searches.takes_pilot_search(trial, kind)
         else trial
         for trial in trials
     ]
 
 
-def read_rows(tables: Table) -> list[protocols.Search]:
-    """Return the pilot's rows, or raise a `ConfigError` if they are invalid."""
+def read_searches(tables: Table) -> list[protocols.Search]:
+    """Return the pilot's searches, or raise a `ConfigError` if they are invalid."""
     try:
-        return msgspec.convert(_list_rows(tables) or [], list[protocols.Search])
+        return msgspec.convert(_list_searches(tables) or [], list[protocols.Search])
     except msgspec.ValidationError as error:
-        raise ConfigError(f"{PILOT}.{ROWS} is invalid ({error}): remove it") from None
+        raise ConfigError(
+            f"{PILOT}.{SEARCHES} is invalid ({error}): remove it"
+        ) from None
 
 
-def _list_rows(tables: Table) -> object:
-    return tables[PILOT].get(ROWS) if isinstance(tables.get(PILOT), dict) else None
+def _list_searches(tables: Table) -> object:
+    return tables[PILOT].get(SEARCHES) if isinstance(tables.get(PILOT), dict) else None
 
 
 def with_pilot(tables: Table) -> Table:
@@ -246,7 +250,9 @@ def _read_choices(tables: Table) -> PilotSpec:
     table = tables.get(PILOT, {})
     if isinstance(table, dict):
         table = {
-            key: value for key, value in table.items() if key not in (ROWS, PROBLEMS)
+            key: value
+            for key, value in table.items()
+            if key not in (SEARCHES, PROBLEMS)
         }
     pilot: PilotSpec = schema.read_value(table, PilotSpec, PILOT)
     return pilot

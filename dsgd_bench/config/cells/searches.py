@@ -71,9 +71,11 @@ def apply(trial: Trial) -> Trial:
     return structs.replace(trial, origins=origins, tuning=record)
 
 
-def apply_pilot(trial: Trial, rows: Sequence[Search], *, is_searched: bool) -> Trial:
-    """Return a trial with the nearest of a pilot's rows; see `takes_pilot_row`."""
-    search = find_pilot_row(trial, rows)
+def apply_pilot(
+    trial: Trial, searches: Sequence[Search], *, is_searched: bool
+) -> Trial:
+    """Return a trial with the pilot's nearest search; see `takes_pilot_search`."""
+    search = find_pilot_search(trial, searches)
     if search is None:
         return trial
     growth = compare_batches(trial, search)
@@ -107,14 +109,14 @@ def _has_harder_target(trial: Trial) -> bool:
     return bool((trial.measure.target_loss or 0) < searched)
 
 
-def find_pilot_row(trial: Trial, rows: Sequence[Search]) -> Search | None:
-    """Return the nearest of a pilot's rows for a trial's algorithm and settings."""
+def find_pilot_search(trial: Trial, searches: Sequence[Search]) -> Search | None:
+    """Return the nearest of a pilot's searches for a trial's algorithm and settings."""
     fitting = "", identify_settings(trial)
-    rows = [row for row in rows if row.protocol in fitting]
-    return find_search(trial, protocols.find_for(trial), rows)
+    searches = [search for search in searches if search.protocol in fitting]
+    return find_search(trial, protocols.find_for(trial), searches)
 
 
-def takes_pilot_row(trial: Trial, optimizer_kind: str) -> bool:
+def takes_pilot_search(trial: Trial, optimizer_kind: str) -> bool:
     """Return whether a trial leaves its rate to a pilot with this optimizer."""
     is_open = bool(trial.protocol) and trial.origins["rate"] != "written"
     return is_open and trial.optimizer.kind == optimizer_kind
@@ -144,12 +146,12 @@ def find_search(
 ) -> Search | None:
     """Return the search of a trial's form with the nearest size, and then network.
 
-    Without a `table`, the diluted digits get the row of their formula. A worker of g
-    ranks gets the row of one rank with g times its batch.
+    Without a `table`, the diluted digits get the search of their formula. A worker of g
+    ranks gets the search of one rank with g times its batch.
     """
     facts, accumulation = ALGORITHMS[trial.algorithm.kind], trial.step_rank_batches
     is_grouped = trial.ranks_per_worker > 1
-    is_baseline, kind = _is_baseline(trial), find_row_kind(trial)
+    is_baseline, kind = _is_baseline(trial), find_search_kind(trial)
     if table is None:
         if trial.optimizer.kind != "sgd" or (
             is_grouped and not protocol.takes_additions
@@ -159,8 +161,12 @@ def find_search(
             return formula.derive_search(trial, kind)
         table = protocol.read_searches()
     keeps_form = protocol.keeps_form
-    rows = [search for search in table if search.kind == kind]
-    exact = [row for row in rows if row.accumulation == accumulation or is_baseline]
+    searches = [search for search in table if search.kind == kind]
+    exact = [
+        search
+        for search in searches
+        if search.accumulation == accumulation or is_baseline
+    ]
     known_ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
     ratio = known_ratio or protocols.SMALL_RATIO
     if known_ratio is None and trial.compute.parameters:
@@ -182,11 +188,11 @@ def find_search(
         has_other_form = search.accumulation != accumulation
         return is_unfit, size_distance, has_other_form, workers, delays
 
-    return min(exact if exact or keeps_form else rows, key=distance, default=None)
+    return min(exact if exact or keeps_form else searches, key=distance, default=None)
 
 
-def find_row_kind(trial: Trial) -> str:
-    """Return the `Search.kind` of a trial's rows."""
+def find_search_kind(trial: Trial) -> str:
+    """Return the `Search.kind` of a trial's searches."""
     kind = trial.algorithm.kind
     return BASELINE if _is_baseline(trial) and not ALGORITHMS[kind].is_plugin else kind
 

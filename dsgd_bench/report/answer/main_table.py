@@ -141,7 +141,7 @@ def describe_cells(columns: Sequence[Column]) -> dict[str, dict[str, Any]]:
                 "standing": standings.get(id(config)),
                 PRINTED: id(config) in printed,
             }
-            cells |= {run.trial.id: values for run in config.group.rows}
+            cells |= {run.trial.id: values for run in config.group.runs}
     return cells
 
 

@@ -68,7 +68,7 @@ def _advise_on_misses(missed: Sequence[ConfigSummary]) -> str:
         f"The budget ended before the target in {pluralize(len(missed), 'cell')}."
         " Raise study.budget, or search the learning rates with --tune"
     )
-    runs = [run for config in missed for run in config.group.rows]
+    runs = [run for config in missed for run in config.group.runs]
     losses = [run.quality.loss or inf for run in runs]
     is_loss = all((run.trial.target or "").startswith("loss") for run in runs)
     if not (is_loss and all(0 < loss < inf for loss in losses)):

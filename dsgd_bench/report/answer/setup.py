@@ -174,11 +174,11 @@ def describe_machine(columns: Sequence[Column]) -> str:
             cores = run.origin.cores
             processors = f"{cores:g} {'core' if cores == 1 else 'cores'}"
         text += f" on {processors} of {hosts}" if hosts else f" on {processors}"
-        carriers = {x.traffic.network for row in rows for x in row.group.rows}
+        carriers = {x.traffic.network for row in rows for x in row.group.runs}
         if known := sorted(filter(None, carriers)):
             text += f", over {join_names(known, 'or')}"
         elif nodes == 1 and run.provenance.get("transport") == "shared":
             text += ", through shared memory"
-    runs = format_range([str(len(row.compared.rows)) for row in rows])
+    runs = format_range([str(len(row.compared.runs)) for row in rows])
     repeats = "One run each" if runs == "1" else f"Medians of {runs} runs"
     return f"{text[0].upper()}{text[1:]}. {repeats}."

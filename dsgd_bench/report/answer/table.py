@@ -60,7 +60,7 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
     measures = dict.fromkeys(x.verdict.measure.removeprefix("time ") for x in grid)
     title = f"{UNIT_NAMES.get(unit, unit)} {' or '.join(measures)}"
     if any(x.verdict.result.basis is not Basis.RUNS for x in grid):
-        runs = {len(x.compared.rows) for own in rows.values() for x in own if x}
+        runs = {len(x.compared.runs) for own in rows.values() for x in own if x}
         title += ", in one run" if runs == {1} else ", in the runs"
 
     columns = [ReportColumn(f"{grid[0].unit}s", title, str, left=True)]

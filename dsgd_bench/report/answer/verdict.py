@@ -70,7 +70,7 @@ def list_beaten_trials(verdicts: Sequence[Verdict]) -> set[str]:
     """Return the trial ids of the forms that are not the best of their row."""
     shown = {id(row) for verdict in verdicts for row in verdict.rows}
     beaten = [x for verdict in verdicts for x in verdict.configs if id(x) not in shown]
-    return {run.trial.id for config in beaten for run in config.group.rows}
+    return {run.trial.id for config in beaten for run in config.group.runs}
 
 
 def control_warning(verdicts: Sequence[Verdict]) -> str:
@@ -102,7 +102,7 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     """Return the caveats that apply to all rankings of a study, or ``""``."""
     decided = [v for v in verdicts if v.winner]
     all_runs = [
-        run for v in decided for config in v.configs for run in config.group.rows
+        run for v in decided for config in v.configs for run in config.group.runs
     ]
     parts = []
     if ranked := _list_races(verdicts):
@@ -209,7 +209,7 @@ def no_winner_reason(verdict: Verdict, *, for_readers: bool = False) -> str:
         name = contenders[0].name if for_readers else contenders[0].algorithm
         return _describe_miss(verdict.configs, name)
     if verdict.no_winner is NoWinner.UNLIKE_JOBS:
-        runs = [run for config in contenders for run in config.group.rows]
+        runs = [run for config in contenders for run in config.group.runs]
         ending = f": {describe_slower_hosts(find_slower_jobs(runs))}"
     elif verdict.no_winner is NoWinner.MET_AT_START:
         ending = "; set a tighter target"
@@ -232,7 +232,7 @@ def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
     if reached := best.group.reached:
         return (
             f"{subject} reaches the target in most runs{NO_WINNER};"
-            f" {best_name} does in {reached} of {len(best.group.rows)}."
+            f" {best_name} does in {reached} of {len(best.group.runs)}."
         )
     loss = read_final_loss(best)
     closest = f"; {best_name} ends with the lowest loss, {format_number(loss)}"
@@ -256,7 +256,7 @@ def _describe_lead(winner: ConfigSummary, tied: Sequence[ConfigSummary]) -> str:
 
 def _describe_time(config: ConfigSummary) -> str:
     """Return a median time with its unit, and the number of runs that missed."""
-    runs = len(config.compared.rows)
+    runs = len(config.compared.runs)
     missed = runs - config.compared.reached if _has_target(config) else 0
     suffix = f" ({missed} of its {runs} runs missed)" if missed else ""
     return f"{format_number(median_seconds(config))} s{suffix}"
@@ -291,7 +291,7 @@ def _describe_speedup(winner: ConfigSummary, other: ConfigSummary, lead: Lead) -
 
 def _describe_failure(config: ConfigSummary) -> str:
     """Return a verb phrase explaining why a configuration has no finite time."""
-    group, runs = config.compared, len(config.compared.rows)
+    group, runs = config.compared, len(config.compared.runs)
     if group.statuses["diverged"] == runs:
         return "diverges"
     if not _has_target(config):
@@ -303,7 +303,7 @@ def _describe_failure(config: ConfigSummary) -> str:
 def _describe_evidence(verdict: Verdict) -> str:
     """Return the number of runs, and which leads are significant."""
     ranked = [*verdict.leaders, *verdict.behind]
-    runs = format_range([str(len(config.group.rows)) for config in ranked])
+    runs = format_range([str(len(config.group.runs)) for config in ranked])
     if runs == "1":
         return "one run each, so significance is untested"
     if not verdict.behind:

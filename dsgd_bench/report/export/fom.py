@@ -18,7 +18,7 @@ from dsgd_bench.io.escape import token
 from dsgd_bench.io.fom_line import FigureOfMerit, format_fom
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report import former_names
-from dsgd_bench.report.export.former_rows import list_released_subsets
+from dsgd_bench.report.export.former_runs import list_released_subsets
 from dsgd_bench.report.export.metrics import (
     ALL_REDUCE,
     FOM_METRICS,
@@ -49,7 +49,7 @@ NOT_RUN = ("crashed", "unreadable")
 
 
 def fom_lines(
-    rows: Sequence[RunMetrics],
+    runs: Sequence[RunMetrics],
     verified: Sequence[TrialVerification],
     states: Sequence[str],
     spelling: Spelling = "both",
@@ -61,8 +61,8 @@ def fom_lines(
 
     Parameters
     ----------
-    rows : sequence of RunMetrics
-        Metrics of each trial that has a row in the report.
+    runs : sequence of RunMetrics
+        Metrics of each trial that has a run in the report.
     verified : sequence of TrialVerification
         Verification result of each finished trial.
     states : sequence of str
@@ -72,27 +72,27 @@ def fom_lines(
         name, its ``"former"`` name, or ``"both"`` on separate lines.
     both_names : bool
         Whether the names in `compat.renamed_settings` appear in both forms on separate
-        lines, rather than only in the form that `rows` have.
+        lines, rather than only in the form that `runs` have.
     own_figures : callable
         Returns the figures that a trial's kind of report adds, which come first.
     """
-    completed = [row for row in rows if row.status not in NOT_RUN]
+    completed = [run for run in runs if run.status not in NOT_RUN]
     use_former = {"current": [False], "former": [True], "both": [False, True]}
     spellings = [
         trial_names(each, former=former, rules=rules)
-        for each in (with_both_names(rows) if both_names else [rows])
+        for each in (with_both_names(runs) if both_names else [runs])
         for former in use_former[spelling]
         for rules in (True, False)
     ]
     if spelling != "former":
-        for subset in list_released_subsets(rows):
+        for subset in list_released_subsets(runs):
             spellings.append(spellings[0] | trial_names(subset))
-    for row in completed:
-        key = row.trial.study, row.trial.id
+    for run in completed:
+        key = run.trial.study, run.trial.id
         for label in dict.fromkeys(spelled[key] for spelled in spellings):
-            for metric, value, unit in (*own_figures(row), *_metrics(row)):
+            for metric, value, unit in (*own_figures(run), *_metrics(run)):
                 yield format_fom(f"{metric}[{label}]", value, unit)
-    with_target = [row for row in completed if row.trial.target]
+    with_target = [run for run in completed if run.trial.target]
     yield format_fom("trials", len(states), "count")
     for state, outcomes in COUNTED_OUTCOMES.items():
         count = sum(outcome in outcomes for outcome in states)
@@ -103,14 +103,14 @@ def fom_lines(
     yield format_fom("trials_invalid", invalid, "count")
     if with_target:
         yield format_fom(
-            "trials_at_target", sum(row.reached for row in with_target), "count"
+            "trials_at_target", sum(run.reached for run in with_target), "count"
         )
 
 
-def with_both_names(rows: Sequence[RunMetrics]) -> list[list[RunMetrics]]:
-    """Return the rows with the current names of their settings, and with the former."""
+def with_both_names(runs: Sequence[RunMetrics]) -> list[list[RunMetrics]]:
+    """Return the runs with the current names of their settings, and with the former."""
     return [
-        [former_names.respell(row, former=former) for row in rows]
+        [former_names.respell(run, former=former) for run in runs]
         for former in (False, True)
     ]
 
@@ -122,7 +122,7 @@ def sentinel(valid: bool, ids: Iterable[str]) -> str:
 
 
 def trial_names(
-    rows: Sequence[RunMetrics],
+    runs: Sequence[RunMetrics],
     *,
     seeds: bool = True,
     former: bool = False,
@@ -139,26 +139,26 @@ def trial_names(
     an outdated rule version is omitted, as it was while that version was current,
     unless the trials include several versions of the same algorithm.
     """
-    flat = [row for row in rows if not row.trial.cell.is_per_node]
-    keys = [*_varying_settings(flat or rows), labels.ACCUMULATION_KEY]
-    several_studies = len({row.trial.study for row in rows}) > 1
-    present = {(row.trial.algorithm, row.trial.factors.get(RULE_KEY)) for row in rows}
+    flat = [run for run in runs if not run.trial.cell.is_per_node]
+    keys = [*_varying_settings(flat or runs), labels.ACCUMULATION_KEY]
+    several_studies = len({run.trial.study for run in runs}) > 1
+    present = {(run.trial.algorithm, run.trial.factors.get(RULE_KEY)) for run in runs}
     rule_counts = Counter(kind for kind, _ in present)
     names_by_trial = {}
-    for row in rows:
-        parts = [f"study={row.trial.study}"] if several_studies else []
-        with_rule = rules or rule_counts[row.trial.algorithm] > 1
-        label = _label(row, former=former, with_rule=with_rule)
+    for run in runs:
+        parts = [f"study={run.trial.study}"] if several_studies else []
+        with_rule = rules or rule_counts[run.trial.algorithm] > 1
+        label = _label(run, former=former, with_rule=with_rule)
         parts += [part.replace(" ", "=", 1) for part in label.split(", ")]
-        parts += [f"ranks={row.trial.ranks}", f"slowdown={row.trial.slowdown}"]
-        own_keys = [labels.GROUP_KEY] if row.trial.cell.is_per_node else []
+        parts += [f"ranks={run.trial.ranks}", f"slowdown={run.trial.slowdown}"]
+        own_keys = [labels.GROUP_KEY] if run.trial.cell.is_per_node else []
         parts += [
-            f"{name}={_format_setting(row, name)}"
+            f"{name}={_format_setting(run, name)}"
             for name in dict.fromkeys([*keys, *own_keys])
-            if _is_in_name(name, row)
+            if _is_in_name(name, run)
         ]
-        parts += [f"seed={row.trial.seed}"] * seeds
-        names_by_trial[row.trial.study, row.trial.id] = ",".join(map(token, parts))
+        parts += [f"seed={run.trial.seed}"] * seeds
+        names_by_trial[run.trial.study, run.trial.id] = ",".join(map(token, parts))
     counts = Counter(names_by_trial.values())
     return {
         key: f"{name},id={token(key[1])}" if counts[name] > 1 else name
@@ -166,64 +166,64 @@ def trial_names(
     }
 
 
-def _is_in_name(key: str, row: RunMetrics) -> bool:
+def _is_in_name(key: str, run: RunMetrics) -> bool:
     if key == labels.REFERENCE_BATCH_KEY:  # the forms of other conditions make it vary
-        return row.trial.cell.addition != "condition"
-    return key not in OPTIONAL_KEYS or key in row.trial.factors
+        return run.trial.cell.addition != "condition"
+    return key not in OPTIONAL_KEYS or key in run.trial.factors
 
 
-def _label(row: RunMetrics, *, former: bool, with_rule: bool) -> str:
+def _label(run: RunMetrics, *, former: bool, with_rule: bool) -> str:
     algorithm = former_settings.with_former_switches(
-        row.trial.algorithm, row.trial.fixed_settings
+        run.trial.algorithm, run.trial.fixed_settings
     )
-    label = naming.label(algorithm) if former and algorithm else row.trial.label
-    rule = f"rule {row.trial.factors.get(RULE_KEY)}"
+    label = naming.label(algorithm) if former and algorithm else run.trial.label
+    rule = f"rule {run.trial.factors.get(RULE_KEY)}"
     kind, *parts = (part for part in label.split(", ") if part != rule)
-    is_earlier = row.trial.omits_rule or rule in row.trial.label.split(", ")
+    is_earlier = run.trial.omits_rule or rule in run.trial.label.split(", ")
     show_rule = with_rule and is_earlier
     return ", ".join([kind, *[rule] * show_rule, *parts])
 
 
-def _format_setting(row: RunMetrics, name: str) -> str:
-    if name in row.trial.searched_keys:
+def _format_setting(run: RunMetrics, name: str) -> str:
+    if name in run.trial.searched_keys:
         return "tuned"
-    factors = row.trial.factors
+    factors = run.trial.factors
     return labels.format_short(factors[name]) if name in factors else ""
 
 
-def _metrics(row: RunMetrics) -> Iterator[tuple[str, float, str]]:
-    sustained, row = row.target, row.at_first_crossing()
-    if row.trial.target:
+def _metrics(run: RunMetrics) -> Iterator[tuple[str, float, str]]:
+    sustained, run = run.target, run.at_first_crossing()
+    if run.trial.target:
         never = float("inf")
-        reached = row.target.seconds
+        reached = run.target.seconds
         yield "time_to_target", never if reached is None else reached, "s"
     for metric in FOM_METRICS:
-        value = metric.of(row)
+        value = metric.of(run)
         if value is not None:
             yield metric.name, value, metric.unit
-    if "waiting" in row.times.shares:
-        yield "waiting", row.times.shares["waiting"], "1"
-    if row.trial.target:
-        free_average = row.target.free_average
+    if "waiting" in run.times.shares:
+        yield "waiting", run.times.shares["waiting"], "1"
+    if run.trial.target:
+        free_average = run.target.free_average
         yield (
             FREE_AVERAGE.name,
             never if free_average is None else free_average,
             FREE_AVERAGE.unit,
         )
         for metric in (TARGET_RESOLUTION, ALL_REDUCE):
-            if (value := metric.of(row)) is not None:
+            if (value := metric.of(run)) is not None:
                 yield metric.name, value, metric.unit
-        if row.target.rule:  # the rule is encoded in a metric's name
-            yield f"target_rule_{token(row.target.rule).replace('-', '_')}", 1, "1"
-        yield "target_legacy", int(row.target.legacy), "1"
-    if row.trial.target and sustained.is_sustained:
+        if run.target.rule:  # the rule is encoded in a metric's name
+            yield f"target_rule_{token(run.target.rule).replace('-', '_')}", 1, "1"
+        yield "target_legacy", int(run.target.legacy), "1"
+    if run.trial.target and sustained.is_sustained:
         seconds = sustained.seconds
         yield SUSTAINED_TIME.name, never if seconds is None else seconds, "s"
 
 
-def _varying_settings(rows: Sequence[RunMetrics]) -> list[str]:
-    """Return the settings that differ between rows, except ranks and the definition."""
-    trials = [obsolete_runs.without_tag(row.trial) for row in rows]
+def _varying_settings(runs: Sequence[RunMetrics]) -> list[str]:
+    """Return the settings that differ between runs, except ranks and the definition."""
+    trials = [obsolete_runs.without_tag(run.trial) for run in runs]
     differing = labels.varying_fixed_keys(trials)
     return [
         name for name in differing if name not in ("ranks", legacy_runs.DEFINITION_KEY)

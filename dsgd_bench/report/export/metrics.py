@@ -40,39 +40,39 @@ class ExportedMetric:
     of: Callable[[RunMetrics], Any]
 
 
-def _span_fraction(span: str, row: RunMetrics) -> float | None:
+def _span_fraction(span: str, run: RunMetrics) -> float | None:
     """Return the fraction of the workers' time spent in one time category."""
-    return row.times.shares.get(span)
+    return run.times.shares.get(span)
 
 
-def _goodput_share(part: str, row: RunMetrics) -> float | None:
-    return row.failures.shares[part] if row.failures else None
+def _goodput_share(part: str, run: RunMetrics) -> float | None:
+    return run.failures.shares[part] if run.failures else None
 
 
-LOSS = ExportedMetric("loss", "1", lambda row: row.quality.loss)
-LOSS_ERROR = ExportedMetric("loss_error", "1", lambda row: row.quality.loss_error)
-ACCURACY = ExportedMetric("accuracy", "1", lambda row: row.quality.accuracy)
-STALENESS = ExportedMetric("staleness_mean", "count", lambda row: row.staleness.mean)
-BYTES = ExportedMetric("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out)
-TARGET_RESOLUTION = ExportedMetric("target_gap", "s", lambda row: row.target.resolution)
+LOSS = ExportedMetric("loss", "1", lambda run: run.quality.loss)
+LOSS_ERROR = ExportedMetric("loss_error", "1", lambda run: run.quality.loss_error)
+ACCURACY = ExportedMetric("accuracy", "1", lambda run: run.quality.accuracy)
+STALENESS = ExportedMetric("staleness_mean", "count", lambda run: run.staleness.mean)
+BYTES = ExportedMetric("bytes_per_gradient", "byte", lambda run: run.traffic.bytes_out)
+TARGET_RESOLUTION = ExportedMetric("target_gap", "s", lambda run: run.target.resolution)
 FREE_AVERAGE = ExportedMetric(
-    "free_average_time", "s", lambda row: row.target.free_average
+    "free_average_time", "s", lambda run: run.target.free_average
 )
-ALL_REDUCE = ExportedMetric("final_all_reduce", "s", lambda row: row.target.all_reduce)
-RULE = ExportedMetric("target_rule", "", lambda row: row.target.rule)
+ALL_REDUCE = ExportedMetric("final_all_reduce", "s", lambda run: run.target.all_reduce)
+RULE = ExportedMetric("target_rule", "", lambda run: run.target.rule)
 DEFINITION = ExportedMetric("target_definition", "", target_definition)
 SUSTAINED_TIME = ExportedMetric(
     "sustained_time_to_target",
     "s",
-    lambda row: row.target.seconds if row.target.is_sustained else None,
+    lambda run: run.target.seconds if run.target.is_sustained else None,
 )
-NODES = ExportedMetric("nodes", "", lambda row: row.trial.nodes or None)
+NODES = ExportedMetric("nodes", "", lambda run: run.trial.nodes or None)
 THROUGHPUT = ExportedMetric(
-    "samples_per_second", "1/s", lambda row: row.times.samples_per_second
+    "samples_per_second", "1/s", lambda run: run.times.samples_per_second
 )
 
 FOM_METRICS = (
-    ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
+    ExportedMetric("time_per_epoch", "s", lambda run: run.times.per_epoch),
     LOSS,
     LOSS_ERROR,
     ACCURACY,
@@ -85,13 +85,13 @@ RELEASED_SPANS = tuple(span for span in SPANS if span not in ("group", "loading"
 """The time categories whose columns have a fixed position."""
 
 GROUP_METRICS = (
-    ExportedMetric("ranks_per_worker", "", lambda row: row.trial.ranks_per_worker),
+    ExportedMetric("ranks_per_worker", "", lambda run: run.trial.ranks_per_worker),
     ExportedMetric("group", "1", partial(_span_fraction, "group")),
-    ExportedMetric("group_bytes", "byte", lambda row: row.traffic.group_bytes),
+    ExportedMetric("group_bytes", "byte", lambda run: run.traffic.group_bytes),
     ExportedMetric(
-        "inter_node_bytes", "byte", lambda row: row.traffic.inter_node_bytes
+        "inter_node_bytes", "byte", lambda run: run.traffic.inter_node_bytes
     ),
-    ExportedMetric("tokens_per_second", "1/s", lambda row: row.times.tokens_per_second),
+    ExportedMetric("tokens_per_second", "1/s", lambda run: run.times.tokens_per_second),
 )
 """Metrics of groups, nodes and tokens."""
 
@@ -104,37 +104,37 @@ FAILURE_METRICS = (
     ExportedMetric("failures", "count", failure_count),
     *(ExportedMetric(part, "1", partial(_goodput_share, part)) for part in PARTS),
     ExportedMetric(
-        "stall_ratio", "1", lambda row: row.failures and row.failures.stall_ratio
+        "stall_ratio", "1", lambda run: run.failures and run.failures.stall_ratio
     ),
 )
 """Metrics of runs with failures, exported as means so that the shares sum to 1."""
 
 MEDIAN_METRICS = (
-    ExportedMetric("epochs_to_target", "1", lambda row: row.target.epochs),
-    ExportedMetric("gradients", "count", lambda row: row.times.gradients),
+    ExportedMetric("epochs_to_target", "1", lambda run: run.target.epochs),
+    ExportedMetric("gradients", "count", lambda run: run.times.gradients),
     LOSS,
     LOSS_ERROR,
-    ExportedMetric("excess", "1", lambda row: row.quality.excess),
-    ExportedMetric("own_excess", "1", lambda row: row.quality.local_excess),
+    ExportedMetric("excess", "1", lambda run: run.quality.excess),
+    ExportedMetric("own_excess", "1", lambda run: run.quality.local_excess),
     ACCURACY,
-    ExportedMetric("consensus_distance", "1", lambda row: row.quality.distance),
+    ExportedMetric("consensus_distance", "1", lambda run: run.quality.distance),
     STALENESS,
-    ExportedMetric("loose_mean", "count", lambda row: row.staleness.loose_mean),
-    ExportedMetric("age_mean", "count", lambda row: row.staleness.age_mean),
-    ExportedMetric("blocked", "s", lambda row: row.times.blocked),
-    ExportedMetric("overlapped", "s", lambda row: row.times.overlapped),
-    ExportedMetric("energy", "J", lambda row: row.energy),
+    ExportedMetric("loose_mean", "count", lambda run: run.staleness.loose_mean),
+    ExportedMetric("age_mean", "count", lambda run: run.staleness.age_mean),
+    ExportedMetric("blocked", "s", lambda run: run.times.blocked),
+    ExportedMetric("overlapped", "s", lambda run: run.times.overlapped),
+    ExportedMetric("energy", "J", lambda run: run.energy),
     BYTES,
-    ExportedMetric("messages_per_step", "count", lambda row: row.traffic.messages),
+    ExportedMetric("messages_per_step", "count", lambda run: run.traffic.messages),
     ExportedMetric(
-        "exchanges_per_gradient", "count", lambda row: row.traffic.exchanges
+        "exchanges_per_gradient", "count", lambda run: run.traffic.exchanges
     ),
-    ExportedMetric("server_bytes_out", "byte", lambda row: row.traffic.server_out),
-    ExportedMetric("server_bytes_in", "byte", lambda row: row.traffic.server_in),
-    ExportedMetric("time_per_step", "s", lambda row: row.times.per_step),
-    ExportedMetric("over_bound", "1", lambda row: row.ratio_to_bound),
-    ExportedMetric("over_bare", "1", lambda row: row.ratio_to_raw_mpi),
-    ExportedMetric("counted_bytes", "1", lambda row: row.traffic.nic_ratio),
+    ExportedMetric("server_bytes_out", "byte", lambda run: run.traffic.server_out),
+    ExportedMetric("server_bytes_in", "byte", lambda run: run.traffic.server_in),
+    ExportedMetric("time_per_step", "s", lambda run: run.times.per_step),
+    ExportedMetric("over_bound", "1", lambda run: run.ratio_to_bound),
+    ExportedMetric("over_bare", "1", lambda run: run.ratio_to_raw_mpi),
+    ExportedMetric("counted_bytes", "1", lambda run: run.traffic.nic_ratio),
 )
 """Metrics exported as the median over a configuration's runs."""
 
@@ -144,67 +144,67 @@ TO_TARGET_METRICS = tuple(
 """The medians in which a run that missed its target counts as infinite."""
 
 MAX_METRICS = (
-    ExportedMetric("staleness_max", "count", lambda row: row.staleness.maximum),
-    ExportedMetric("loose_max", "count", lambda row: row.staleness.loose_max),
-    ExportedMetric("age_max", "count", lambda row: row.staleness.age_max),
-    ExportedMetric("distance_max", "1", lambda row: row.quality.max_distance),
-    ExportedMetric("weight_max", "1", lambda row: row.weights.maximum),
+    ExportedMetric("staleness_max", "count", lambda run: run.staleness.maximum),
+    ExportedMetric("loose_max", "count", lambda run: run.staleness.loose_max),
+    ExportedMetric("age_max", "count", lambda run: run.staleness.age_max),
+    ExportedMetric("distance_max", "1", lambda run: run.quality.max_distance),
+    ExportedMetric("weight_max", "1", lambda run: run.weights.maximum),
 )
 """Metrics exported as the maximum over a configuration's runs."""
 
 RUN_METRICS = (
-    ExportedMetric("trial_id", "", lambda row: row.trial.id),
-    ExportedMetric("slow_factor", "1", lambda row: row.trial.slow_factor),
-    ExportedMetric("ranks", "", lambda row: row.trial.ranks),
-    ExportedMetric("servers", "", lambda row: row.trial.servers),
-    ExportedMetric("repeat", "", lambda row: row.trial.repeat),
-    ExportedMetric("seed", "", lambda row: row.trial.seed),
-    ExportedMetric("status", "", lambda row: row.status),
-    ExportedMetric("reason", "", lambda row: row.reason),
-    ExportedMetric("fabric", "", lambda row: row.fabric),
-    ExportedMetric("model_bytes", "byte", lambda row: row.traffic.model_bytes),
-    ExportedMetric("time_to_target", "s", lambda row: row.target.seconds),
-    ExportedMetric("epochs_to_target", "1", lambda row: row.target.epochs),
+    ExportedMetric("trial_id", "", lambda run: run.trial.id),
+    ExportedMetric("slow_factor", "1", lambda run: run.trial.slow_factor),
+    ExportedMetric("ranks", "", lambda run: run.trial.ranks),
+    ExportedMetric("servers", "", lambda run: run.trial.servers),
+    ExportedMetric("repeat", "", lambda run: run.trial.repeat),
+    ExportedMetric("seed", "", lambda run: run.trial.seed),
+    ExportedMetric("status", "", lambda run: run.status),
+    ExportedMetric("reason", "", lambda run: run.reason),
+    ExportedMetric("fabric", "", lambda run: run.fabric),
+    ExportedMetric("model_bytes", "byte", lambda run: run.traffic.model_bytes),
+    ExportedMetric("time_to_target", "s", lambda run: run.target.seconds),
+    ExportedMetric("epochs_to_target", "1", lambda run: run.target.epochs),
     TARGET_RESOLUTION,
-    ExportedMetric("time_per_epoch", "s", lambda row: row.times.per_epoch),
+    ExportedMetric("time_per_epoch", "s", lambda run: run.times.per_epoch),
     *(
         ExportedMetric(span, "1", partial(_span_fraction, span))
         for span in RELEASED_SPANS
     ),
-    ExportedMetric("overlapped", "s", lambda row: row.times.overlapped),
-    ExportedMetric("blocked", "s", lambda row: row.times.blocked),
-    ExportedMetric("energy", "J", lambda row: row.energy),
-    ExportedMetric("worst_rank", "1", lambda row: row.times.worst_rank),
-    ExportedMetric("waited_for", "1", lambda row: row.times.waited_for),
-    ExportedMetric("staleness_mean", "count", lambda row: row.staleness.mean),
-    ExportedMetric("staleness_max", "count", lambda row: row.staleness.maximum),
-    ExportedMetric("loose_mean", "count", lambda row: row.staleness.loose_mean),
-    ExportedMetric("loose_max", "count", lambda row: row.staleness.loose_max),
-    ExportedMetric("age_mean", "count", lambda row: row.staleness.age_mean),
-    ExportedMetric("age_max", "count", lambda row: row.staleness.age_max),
-    ExportedMetric("weight_min", "1", lambda row: row.weights.minimum),
-    ExportedMetric("weight_max", "1", lambda row: row.weights.maximum),
-    ExportedMetric("weight_total", "1", lambda row: row.weights.sum_error),
-    ExportedMetric("loss", "1", lambda row: row.quality.loss),
-    ExportedMetric("loss_error", "1", lambda row: row.quality.loss_error),
-    ExportedMetric("accuracy", "1", lambda row: row.quality.accuracy),
-    ExportedMetric("validation_loss", "1", lambda row: row.quality.validation_loss),
-    ExportedMetric("metric", "1", lambda row: row.quality.metric),
-    ExportedMetric("consensus_distance", "1", lambda row: row.quality.distance),
-    ExportedMetric("distance_max", "1", lambda row: row.quality.max_distance),
-    ExportedMetric("excess", "1", lambda row: row.quality.excess),
-    ExportedMetric("own_excess", "1", lambda row: row.quality.local_excess),
-    ExportedMetric("bytes_per_gradient", "byte", lambda row: row.traffic.bytes_out),
-    ExportedMetric("messages_per_step", "count", lambda row: row.traffic.messages),
-    ExportedMetric("server_bytes_out", "byte", lambda row: row.traffic.server_out),
-    ExportedMetric("server_bytes_in", "byte", lambda row: row.traffic.server_in),
+    ExportedMetric("overlapped", "s", lambda run: run.times.overlapped),
+    ExportedMetric("blocked", "s", lambda run: run.times.blocked),
+    ExportedMetric("energy", "J", lambda run: run.energy),
+    ExportedMetric("worst_rank", "1", lambda run: run.times.worst_rank),
+    ExportedMetric("waited_for", "1", lambda run: run.times.waited_for),
+    ExportedMetric("staleness_mean", "count", lambda run: run.staleness.mean),
+    ExportedMetric("staleness_max", "count", lambda run: run.staleness.maximum),
+    ExportedMetric("loose_mean", "count", lambda run: run.staleness.loose_mean),
+    ExportedMetric("loose_max", "count", lambda run: run.staleness.loose_max),
+    ExportedMetric("age_mean", "count", lambda run: run.staleness.age_mean),
+    ExportedMetric("age_max", "count", lambda run: run.staleness.age_max),
+    ExportedMetric("weight_min", "1", lambda run: run.weights.minimum),
+    ExportedMetric("weight_max", "1", lambda run: run.weights.maximum),
+    ExportedMetric("weight_total", "1", lambda run: run.weights.sum_error),
+    ExportedMetric("loss", "1", lambda run: run.quality.loss),
+    ExportedMetric("loss_error", "1", lambda run: run.quality.loss_error),
+    ExportedMetric("accuracy", "1", lambda run: run.quality.accuracy),
+    ExportedMetric("validation_loss", "1", lambda run: run.quality.validation_loss),
+    ExportedMetric("metric", "1", lambda run: run.quality.metric),
+    ExportedMetric("consensus_distance", "1", lambda run: run.quality.distance),
+    ExportedMetric("distance_max", "1", lambda run: run.quality.max_distance),
+    ExportedMetric("excess", "1", lambda run: run.quality.excess),
+    ExportedMetric("own_excess", "1", lambda run: run.quality.local_excess),
+    ExportedMetric("bytes_per_gradient", "byte", lambda run: run.traffic.bytes_out),
+    ExportedMetric("messages_per_step", "count", lambda run: run.traffic.messages),
+    ExportedMetric("server_bytes_out", "byte", lambda run: run.traffic.server_out),
+    ExportedMetric("server_bytes_in", "byte", lambda run: run.traffic.server_in),
     ExportedMetric(
-        "exchanges_per_gradient", "count", lambda row: row.traffic.exchanges
+        "exchanges_per_gradient", "count", lambda run: run.traffic.exchanges
     ),
-    ExportedMetric("time_per_step", "s", lambda row: row.times.per_step),
-    ExportedMetric("links", "", lambda row: row.limits.links),
-    ExportedMetric("counted_bytes", "1", lambda row: row.traffic.nic_ratio),
-    ExportedMetric("interruptions", "count", lambda row: row.interruptions),
+    ExportedMetric("time_per_step", "s", lambda run: run.times.per_step),
+    ExportedMetric("links", "", lambda run: run.limits.links),
+    ExportedMetric("counted_bytes", "1", lambda run: run.traffic.nic_ratio),
+    ExportedMetric("interruptions", "count", lambda run: run.interruptions),
     FREE_AVERAGE,
     ALL_REDUCE,
     RULE,
@@ -250,16 +250,16 @@ RUN_ANSWER_COLUMNS = {
 """Names and units of the values that `StudyReport.describe_run` may give."""
 
 JSON_ONLY_FIELDS: Mapping[str, Callable[[RunMetrics], Any]] = {
-    "slow": lambda row: row.trial.slow,
-    "seconds": lambda row: row.times.seconds,
-    "steps_per_rank": lambda row: row.times.steps_per_rank,
-    "waiting_per_rank": lambda row: row.times.waiting_per_rank,
-    "staleness_per_rank": lambda row: row.staleness.per_rank,
-    "bound": lambda row: (
-        msgspec.structs.asdict(row.limits.bound) if row.limits.bound else None
+    "slow": lambda run: run.trial.slow,
+    "seconds": lambda run: run.times.seconds,
+    "steps_per_rank": lambda run: run.times.steps_per_rank,
+    "waiting_per_rank": lambda run: run.times.waiting_per_rank,
+    "staleness_per_rank": lambda run: run.staleness.per_rank,
+    "bound": lambda run: (
+        msgspec.structs.asdict(run.limits.bound) if run.limits.bound else None
     ),
-    "provenance": lambda row: row.provenance,
-    "progress": lambda row: row.progress,
+    "provenance": lambda run: run.provenance,
+    "progress": lambda run: run.progress,
 }
 """Lists and mappings that only the JSON export includes for each run."""
 

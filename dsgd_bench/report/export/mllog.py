@@ -38,7 +38,7 @@ POINT, START, END = "POINT_IN_TIME", "INTERVAL_START", "INTERVAL_END"
 
 def mllog_lines(trace: "Trace") -> Iterator[str]:
     """Yield the log lines of one finished trial in chronological order."""
-    log, row = _LogFormatter(_wall_clock(trace)), summarize(trace).at_first_crossing()
+    log, run = _LogFormatter(_wall_clock(trace)), summarize(trace).at_first_crossing()
     if trace.trial.failures.rolls_back:
         trace = rollback.on_elapsed_clock(trace, rollback.rollback_of(trace))
     yield from _init_events(log, trace)
@@ -47,24 +47,24 @@ def mllog_lines(trace: "Trace") -> Iterator[str]:
     # met the target, so the log ends there although the trial used its whole budget.
     end = float(np.nanmax([*trace["elapsed"], *trace["moment_time"]], initial=0.0))
     points = len(trace["moment_time"])
-    if row.target.seconds is not None:
-        end, met = row.target.seconds, target_met_mask(trace)
+    if run.target.seconds is not None:
+        end, met = run.target.seconds, target_met_mask(trace)
         first = (
             met.argmax() if met.any() else np.searchsorted(trace["moment_time"], end)
         )
         points = min(int(first) + 1, points)
     yield from _evaluation_events(log, trace, points, end)
-    success = row.reached or (row.trial.target is None and trace.status != "diverged")
+    success = run.reached or (run.trial.target is None and trace.status != "diverged")
     status = "success" if success else "aborted"
     yield log.event(END, "run_stop", end, status=status)
 
     metrics = {
-        "dsgd_time_to_target": row.target.seconds,
-        "dsgd_time_per_epoch": row.times.per_epoch,
-        "dsgd_staleness_mean": row.staleness.mean,
-        "dsgd_staleness_max": row.staleness.maximum,
-        "dsgd_bytes_per_gradient": row.traffic.bytes_out,
-        "dsgd_waiting": row.times.shares.get("waiting"),
+        "dsgd_time_to_target": run.target.seconds,
+        "dsgd_time_per_epoch": run.times.per_epoch,
+        "dsgd_staleness_mean": run.staleness.mean,
+        "dsgd_staleness_max": run.staleness.maximum,
+        "dsgd_bytes_per_gradient": run.traffic.bytes_out,
+        "dsgd_waiting": run.times.shares.get("waiting"),
     }
     for key, value in metrics.items():
         if value is not None:

@@ -96,19 +96,19 @@ def config_records(
     names = names_by_release(summary.group.first for _, summary in configs)
     records = []
     for study, summary in configs:
-        group, row = summary.group, summary.group.first
+        group, run = summary.group, summary.group.first
         answer = study.describe_config(summary)
-        first = _config_record(study, summary) | setting_fields(row, names["0.3.0"])
+        first = _config_record(study, summary) | setting_fields(run, names["0.3.0"])
         records.append(
             (with_former_columns(first) if former_columns else first)
             | _target_and_group_fields(summary)
             | _median_fields(group, LOADING)
-            | setting_fields(row, names["0.4.0"])
+            | setting_fields(run, names["0.4.0"])
             | _index_fields(group)
             | _median_fields(group, THROUGHPUT)
             | _failure_fields(group)
             | _answer_fields(answer)
-            | setting_fields(row, names[LATEST])
+            | setting_fields(run, names[LATEST])
             | _median_fields(group, *LATEST_METRICS)
             | {FieldHeading(PRINTED): answer.get(PRINTED)}
         )
@@ -122,13 +122,13 @@ def target_details(group: RunGroup) -> Record:
     joined by ``+``.
     """
     group = group.at_first_crossing()
-    rules = {row.target.rule for row in group.rows if row.target.rule}
+    rules = {run.target.rule for run in group.runs if run.target.rule}
     values = {
         TARGET_RESOLUTION: group.maximum(TARGET_RESOLUTION.of),
         FREE_AVERAGE: group.median_to_target(FREE_AVERAGE.of),
         ALL_REDUCE: group.median(ALL_REDUCE.of),
         RULE: "+".join(sorted(rules)) or None,
-        DEFINITION: next(filter(None, map(DEFINITION.of, group.rows)), None),
+        DEFINITION: next(filter(None, map(DEFINITION.of, group.runs)), None),
     }
     return {
         FieldHeading(metric.name, metric.unit): value
@@ -149,13 +149,13 @@ def medians(group: RunGroup) -> dict[ExportedMetric, float | None]:
 
 def sustained_time(group: RunGroup) -> Estimate | None:
     """Return the median sustained time to target, if the traces store it."""
-    is_stored = any(row.target.is_sustained for row in group.rows)
+    is_stored = any(run.target.is_sustained for run in group.runs)
     return group.time_to_target if is_stored else None
 
 
 def compared_crossing(group: RunGroup) -> str | None:
     """Return the crossing of the target by which a report compares and ranks."""
-    timed = [row for row in group.rows if DEFINITION.of(row)]
+    timed = [run for run in group.runs if DEFINITION.of(run)]
     if not timed:
         return None
     return "sustained" if timed[0].target.is_sustained else "first"
@@ -178,7 +178,7 @@ def _target_and_group_fields(summary: ConfigSummary) -> Record:
 def _index_fields(group: RunGroup) -> Record:
     return {
         FieldHeading(NODES.name): group.nodes or None,
-        FieldHeading("trial_ids"): " ".join(row.trial.id for row in group.rows),
+        FieldHeading("trial_ids"): " ".join(run.trial.id for run in group.runs),
         CROSSING: compared_crossing(group),
     }
 
@@ -207,37 +207,37 @@ def _group_fields(group: RunGroup) -> Record:
 
 def run_records(studies: Sequence[StudyReport]) -> list[Record]:
     """Return one record per run, including crashed runs, grouped by configuration."""
-    names = names_by_release(row for study in studies for row in study.rows)
-    return [_run_record(study, row, names) for study in studies for row in study.rows]
+    names = names_by_release(run for study in studies for run in study.runs)
+    return [_run_record(study, run, names) for study in studies for run in study.runs]
 
 
 def _run_record(
-    study: StudyReport, row: RunMetrics, names: Mapping[str, Sequence[str]]
+    study: StudyReport, run: RunMetrics, names: Mapping[str, Sequence[str]]
 ) -> Record:
-    group, answer = RunGroup((row,)), study.describe_run(row)
+    group, answer = RunGroup((run,)), study.describe_run(run)
     valid_ids = {trial.trial_id for trial in study.verified if not trial.failed}
     return (
         {
             FieldHeading("study"): study.name,
-            FieldHeading("algorithm"): row.trial.label,
-            FieldHeading("slowdown"): row.trial.slowdown,
+            FieldHeading("algorithm"): run.trial.label,
+            FieldHeading("slowdown"): run.trial.slowdown,
         }
         | {
-            FieldHeading(metric.name, metric.unit): metric.of(row.at_first_crossing())
+            FieldHeading(metric.name, metric.unit): metric.of(run.at_first_crossing())
             for metric in RUN_METRICS
         }
-        | {FieldHeading("valid"): row.trial.id in valid_ids}
-        | setting_fields(row, names["0.3.0"])
-        | {TUNED: row.trial.tuning is not None and row.trial.is_near_search}
+        | {FieldHeading("valid"): run.trial.id in valid_ids}
+        | setting_fields(run, names["0.3.0"])
+        | {TUNED: run.trial.tuning is not None and run.trial.is_near_search}
         | _group_fields(group)
-        | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(row)}
+        | {FieldHeading(SUSTAINED_TIME.name, "s"): SUSTAINED_TIME.of(run)}
         | _median_fields(group, LOADING)
-        | setting_fields(row, names["0.4.0"])
-        | {FieldHeading(NODES.name): NODES.of(row)}
+        | setting_fields(run, names["0.4.0"])
+        | {FieldHeading(NODES.name): NODES.of(run)}
         | _median_fields(group, THROUGHPUT)
         | _failure_fields(group)
         | {FieldHeading(*x): answer.get(x[0]) for x in RUN_ANSWER_COLUMNS.items()}
-        | setting_fields(row, names[LATEST])
+        | setting_fields(run, names[LATEST])
         | _median_fields(group, *LATEST_METRICS)
     )
 
@@ -248,16 +248,16 @@ def _config_record(study: StudyReport, summary: ConfigSummary) -> Record:
 
 def _comparison_fields(study: StudyReport, summary: ConfigSummary) -> Record:
     """Return a configuration's identity, its times, and their ratios to others."""
-    group, row = summary.group.at_first_crossing(), summary.group.first
+    group, run = summary.group.at_first_crossing(), summary.group.first
     significance = summary.significance
     return {
         FieldHeading("study"): study.name,
         FieldHeading("case"): summary.case,
         **identity_fields(summary),
-        FieldHeading("slow_factor", "1"): row.trial.slow_factor,
-        FieldHeading("ranks"): row.trial.ranks,
-        FieldHeading("target"): row.trial.target,
-        FieldHeading("runs"): len(group.rows),
+        FieldHeading("slow_factor", "1"): run.trial.slow_factor,
+        FieldHeading("ranks"): run.trial.ranks,
+        FieldHeading("target"): run.trial.target,
+        FieldHeading("runs"): len(group.runs),
         FieldHeading("reached"): group.reached,
         **estimate_fields("time_to_target", "s", group.time_to_target),
         **estimate_fields("against_reference", "1", summary.relative_to_reference),
@@ -272,8 +272,8 @@ def _comparison_fields(study: StudyReport, summary: ConfigSummary) -> Record:
 
 def _metric_fields(summary: ConfigSummary) -> Record:
     """Return a configuration's time breakdown, other metrics and failure counts."""
-    group, row = summary.group, summary.group.first
-    bound = row.limits.bound
+    group, run = summary.group, summary.group.first
+    bound = run.limits.bound
     record: Record = {
         FieldHeading(span, "1"): group.shares.get(span) for span in RELEASED_SPANS
     }
@@ -292,8 +292,8 @@ def _metric_fields(summary: ConfigSummary) -> Record:
     }
     record[FieldHeading("bound", "s")] = bound.seconds if bound else None
     record[FieldHeading("bound_formula")] = bound.formula if bound else None
-    record[FieldHeading("links")] = row.limits.links or None
-    weights = group.values(lambda row: row.weights.minimum)
+    record[FieldHeading("links")] = run.limits.links or None
+    weights = group.values(lambda run: run.weights.minimum)
     record[FieldHeading("weight_min", "1")] = min(weights, default=None)
     for status in ("crashed", "unreadable", "diverged"):
         record[FieldHeading(status)] = group.statuses[status]

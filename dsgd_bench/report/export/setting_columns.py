@@ -19,7 +19,7 @@ from dsgd_bench.compat import released_settings, renamed_settings
 from dsgd_bench.config import study_keys
 from dsgd_bench.report import former_names
 from dsgd_bench.report.export.fields import FieldHeading, Record
-from dsgd_bench.report.export.former_rows import list_first_version_rows
+from dsgd_bench.report.export.former_runs import list_first_version_runs
 
 LATEST = "latest"
 """Stands for the settings that no release in `released_settings.RELEASES` has."""
@@ -31,16 +31,16 @@ OPTIMIZER_COLUMNS = (
 """The columns that 0.11.0 added to a sweep of optimizers, by piloting each alone."""
 
 
-def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
+def names_by_release(runs: Iterable[RunMetrics]) -> dict[str, list[str]]:
     """Return the settings that were searched, or differ and have no standard column."""
-    rows = list(rows)
-    columns = _names_by_release(rows)
+    runs = list(runs)
+    columns = _names_by_release(runs)
     by_optimizer: dict[object, list[TrialInfo]] = {}
-    for trial in (row.trial for row in rows if row.trial.origins):
+    for trial in (run.trial for run in runs if run.trial.origins):
         by_optimizer.setdefault(trial.factors.get("optimizer.kind"), []).append(trial)
-    if len(by_optimizer) < 2 or len({row.trial.study for row in rows}) > 1:
+    if len(by_optimizer) < 2 or len({run.trial.study for run in runs}) > 1:
         return columns
-    if any(row.trial.cell.problem for row in rows):  # they may be from 0.11.0
+    if any(run.trial.cell.problem for run in runs):  # they may be from 0.11.0
         moved = set(OPTIMIZER_COLUMNS)
         for trials in by_optimizer.values():
             moved -= set(labels.varying_keys([trial.factors for trial in trials]))
@@ -51,55 +51,55 @@ def names_by_release(rows: Iterable[RunMetrics]) -> dict[str, list[str]]:
     return columns
 
 
-def _names_by_release(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
-    flat = [row for row in rows if not row.trial.cell.is_per_node]
-    usual = [row for row in rows if not row.trial.cell.addition]
-    if 0 < len(flat) < len(rows):
+def _names_by_release(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
+    flat = [run for run in runs if not run.trial.cell.is_per_node]
+    usual = [run for run in runs if not run.trial.cell.addition]
+    if 0 < len(flat) < len(runs):
         return _names_by_release(flat)  # the group size has a standard column
-    if len(usual) in (0, len(rows)):
-        return _list_released_names(rows)
+    if len(usual) in (0, len(runs)):
+        return _list_released_names(runs)
     columns = _list_released_names(usual)
     assigned = {*chain.from_iterable(columns.values())}
-    names = chain.from_iterable(_list_released_names(rows).values())
+    names = chain.from_iterable(_list_released_names(runs).values())
     columns[LATEST] += [name for name in names if name not in assigned]
     return columns
 
 
-def _list_released_names(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
-    planned = _without_variants(list_first_version_rows(rows) or rows)
+def _list_released_names(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
+    planned = _without_variants(list_first_version_runs(runs) or runs)
     columns = _assign_names(planned)
     # The other latest settings were released before this one.
     columns[LATEST] = [x for x in columns[LATEST] if x != labels.ACCUMULATION_KEY]
-    if any(row.trial.accumulation > 1 for row in rows):
+    if any(run.trial.accumulation > 1 for run in runs):
         columns[LATEST].append(labels.ACCUMULATION_KEY)
-    if list(map(id, planned)) != list(map(id, rows)):
+    if list(map(id, planned)) != list(map(id, runs)):
         assigned = {*chain.from_iterable(columns.values())}
-        names = chain.from_iterable(_assign_names(rows).values())
+        names = chain.from_iterable(_assign_names(runs).values())
         columns[LATEST] += [name for name in names if name not in assigned]
     return columns
 
 
-def _without_variants(rows: Sequence[RunMetrics]) -> Sequence[RunMetrics]:
+def _without_variants(runs: Sequence[RunMetrics]) -> Sequence[RunMetrics]:
     """Return the runs without those that confirm 16-bit messages or load balancing."""
     planned = []
-    for row in rows:
-        changes = find_changes(row.trial)
+    for run in runs:
+        changes = find_changes(run.trial)
         if not (changes.is_halved or changes.balances):
-            planned.append(row)
-        elif row.trial.repeat and not row.trial.random_slowdown:
-            return rows  # no such confirmation is repeated, so the study asked for it
-    return planned or rows
+            planned.append(run)
+        elif run.trial.repeat and not run.trial.random_slowdown:
+            return runs  # no such confirmation is repeated, so the study asked for it
+    return planned or runs
 
 
-def _assign_names(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
-    spellings = [former_names.respell(row, former=True) for row in rows], rows
+def _assign_names(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
+    spellings = [former_names.respell(run, former=True) for run in runs], runs
     columns: dict[str, list[str]] = {}
     for release in (*released_settings.RELEASES, LATEST):
         names = []
         for each in spellings:  # the former names were released first
-            known = [_known(row.trial.factors, row.trial, release) for row in each]
+            known = [_known(run.trial.factors, run.trial, release) for run in each]
             names += labels.varying_keys(known, exclude=())
-        for trial in (row.trial for row in rows):
+        for trial in (run.trial for run in runs):
             names += _known(trial.tuning.chosen if trial.tuning else {}, trial, release)
         earlier = {name for listed in columns.values() for name in listed}
         columns[release] = [
@@ -108,15 +108,15 @@ def _assign_names(rows: Sequence[RunMetrics]) -> dict[str, list[str]]:
     return columns
 
 
-def setting_fields(row: RunMetrics, names: Sequence[str]) -> Record:
+def setting_fields(run: RunMetrics, names: Sequence[str]) -> Record:
     """Return the values of the named settings, with lists converted to text."""
     if not names:
         return {}
-    former = former_names.respell(row, former=True)
+    former = former_names.respell(run, former=True)
     values: Mapping[str, Any] = {
         labels.ACCUMULATION_KEY: 1,
         **former.trial.factors,
-        **row.trial.factors,
+        **run.trial.factors,
     }
     selected = {name: values.get(name) for name in names}
     return {

@@ -176,7 +176,7 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
             }
             for study in studies
         ],
-        former_names.JSON_KEY: any(former_names.are_in(s.rows) for s in studies),
+        former_names.JSON_KEY: any(former_names.are_in(s.runs) for s in studies),
     }
     return (
         json.dumps(_replace_non_finite(content), indent=1, default=str, allow_nan=False)
@@ -213,21 +213,21 @@ def _json_verdict(label: str) -> str:
 
 
 def _config_json(study: StudyReport, summary: ConfigSummary) -> dict[str, Any]:
-    group, row = summary.group.at_first_crossing(), summary.group.first
-    former = former_settings.flat_switches(row.trial.algorithm, row.trial.settings)
-    both = (former_names.respell(row, former=each) for each in (False, True))
+    group, run = summary.group.at_first_crossing(), summary.group.first
+    former = former_settings.flat_switches(run.trial.algorithm, run.trial.settings)
+    both = (former_names.respell(run, former=each) for each in (False, True))
     others = {name: x for each in both for name, x in each.trial.factors.items()}
-    settings = {**others, **row.trial.factors, **former}
+    settings = {**others, **run.trial.factors, **former}
     return {
         "case": summary.case,
         "algorithm": summary.algorithm,
-        "slowdown": row.trial.slowdown,
+        "slowdown": run.trial.slowdown,
         "settings": {
             name: labels.format_value(value) for name, value in settings.items()
         },
         "tuned": group.tuning is not None,
         "search": _search_json(group.tuning),
-        "runs": len(group.rows),
+        "runs": len(group.runs),
         "reached": group.reached,
         "statuses": dict(group.statuses),
         "time_to_target_s": _estimate_json(group.time_to_target),
@@ -248,7 +248,7 @@ def _config_json(study: StudyReport, summary: ConfigSummary) -> dict[str, Any]:
             {metric.name: median for metric, median in records.medians(group).items()}
         ),
         "maxima": {metric.name: group.maximum(metric.of) for metric in MAX_METRICS},
-        "each": [_run_json(row) | study.describe_run(row) for row in group.rows],
+        "each": [_run_json(run) | study.describe_run(run) for run in group.runs],
         **study.describe_config(summary),
     }
 
@@ -260,11 +260,11 @@ def _search_json(record: SearchRecord | None) -> dict[str, Any] | None:
     return structs.asdict(record) | {"curve": curve, "near_best": record.near_best}
 
 
-def _run_json(row: RunMetrics) -> dict[str, Any]:
+def _run_json(run: RunMetrics) -> dict[str, Any]:
     later = (LOADING, NODES, THROUGHPUT, *FAILURE_METRICS, *LATEST_METRICS)
     metrics = (*RUN_METRICS, *GROUP_METRICS, *later)
-    numbers = {metric.name: metric.of(row) for metric in metrics}
-    parts = {name: getter(row) for name, getter in JSON_ONLY_FIELDS.items()}
+    numbers = {metric.name: metric.of(run) for metric in metrics}
+    parts = {name: getter(run) for name, getter in JSON_ONLY_FIELDS.items()}
     return (
         _with_former_keys(numbers)
         | parts

@@ -67,7 +67,7 @@ def plot_blocked_time(configs: Configs) -> Figure:
 
 def _first_run(config: ConfigSummary) -> RunMetrics:
     """Return a configuration's first run that took steps, or else its first run."""
-    ran = [run for run in config.group.rows if run.times.blocked_map.shares.size]
+    ran = [run for run in config.group.runs if run.times.blocked_map.shares.size]
     return ran[0] if ran else config.group.first
 
 

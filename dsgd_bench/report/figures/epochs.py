@@ -19,7 +19,7 @@ MAX_MARKED_POINTS = 30
 
 
 def _quantity(configs: Configs) -> str:
-    runs = (run for config in configs for run in config.group.rows)
+    runs = (run for config in configs for run in config.group.runs)
     return next(run.quality.epoch_quantity for run in runs if run.quality.epoch_curve)
 
 
@@ -65,7 +65,7 @@ def _plot_runs(
     lines = {}
     for config in configs:
         color, marker, dashes = styles[config.algorithm]
-        for run in config.group.rows:
+        for run in config.group.runs:
             if curve := run.quality.epoch_curve:
                 (lines[config.algorithm],) = axes.plot(
                     *zip(*curve, strict=True),
@@ -88,7 +88,7 @@ def records(configs: Configs) -> Iterator[Record]:
             FieldHeading(f"validation {run.quality.epoch_quantity}", "1"): value,
         }
         for config in configs
-        for run in config.group.rows
+        for run in config.group.runs
         for epoch, value in run.quality.epoch_curve
     )
 

@@ -116,7 +116,7 @@ def _undisturbed_seconds(config: ConfigSummary) -> float | None:
 def _plot_timeline(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
     """Draw the first run of the configuration in which the workers changed most."""
     runs = [
-        (config, next(run.failures for run in config.group.rows if run.failures))
+        (config, next(run.failures for run in config.group.runs if run.failures))
         for config in configs
     ]
     config, run = max(runs, key=lambda run: (run[1].living[0][1], len(run[1].living)))
@@ -148,7 +148,7 @@ def records(verdicts: Sequence[Verdict]) -> Iterator[Record]:
         }
         for verdict in verdicts
         for config in _shown(verdict)
-        for run in config.group.rows
+        for run in config.group.runs
         for time, count in (run.failures.living if run.failures else ())
     )
 

@@ -136,7 +136,7 @@ def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
 
 
 def _runs(configs: Configs) -> list[RunMetrics]:
-    return [run for config in configs for run in config.group.rows]
+    return [run for config in configs for run in config.group.runs]
 
 
 def _caption(configs: Configs) -> str:
@@ -189,10 +189,10 @@ def _plot_curves(
 ) -> None:
     """Draw each run's curve, or the median and range if there are many runs."""
     color, _, dash = series_style
-    rows = [row for row in config.group.rows if quantity.curve(row)]
-    curves = [_clip_curve(row, quantity, scale) for row in rows]
+    runs = [run for run in config.group.runs if quantity.curve(run)]
+    curves = [_clip_curve(run, quantity, scale) for run in runs]
     if len(curves) >= MIN_RUNS_FOR_MEDIAN:
-        times, losses = resample_curves(axes, rows, quantity, scale)
+        times, losses = resample_curves(axes, runs, quantity, scale)
         low, high = losses.min(axis=0), losses.max(axis=0)
         alpha = 0.1 if config.is_control else 0.25
         axes.fill_between(times, low, high, color=color, alpha=alpha, linewidth=0.0)
@@ -268,7 +268,7 @@ def _crossings(configs: Configs, quantity: Quantity) -> list[TargetMarker]:
 
 def median_crossing(config: ConfigSummary, quantity: Quantity) -> TargetMarker | None:
     """Return the median over all runs, in which a miss counts as an infinite time."""
-    crossings, runs = _crossings([config], quantity), config.group.rows
+    crossings, runs = _crossings([config], quantity), config.group.runs
     misses = [inf] * (len(runs) - len(crossings))
     seconds = float(np.median([each.seconds for each in crossings] + misses))
     if seconds == inf:
@@ -293,7 +293,7 @@ def _plot_markers(
     """Mark each time to target, and the average model's crossing where it differs."""
     crossings = _crossings([config], quantity)
     plot = partial(axes.plot, color=series_style.color, linestyle="")
-    if len(config.group.rows) >= MIN_RUNS_FOR_MEDIAN and crossings:
+    if len(config.group.runs) >= MIN_RUNS_FOR_MEDIAN and crossings:
         times = [each.seconds for each in crossings]
         plot(times, [each.value for each in crossings], marker="|", markersize=7)
         crossings = [median] if (median := median_crossing(config, quantity)) else []
@@ -387,7 +387,7 @@ def records(configs: Configs) -> list[Record]:
     loss_column = quantity.key if quantity.is_loss else LOSS.key
     rows = []
     for config in configs:
-        for run in config.group.rows:
+        for run in config.group.runs:
             metrics = dict(run.quality.metric_curve)
             for time, loss in run.quality.curve:
                 row = identity_fields(config) | {

@@ -114,7 +114,7 @@ def records(configs: Sequence[ConfigSummary]) -> list[Record]:
         }
         for config in configs
         if _is_plottable(config)
-        for run in config.group.rows
+        for run in config.group.runs
     ]
 
 

@@ -104,7 +104,7 @@ def _set_log_scales(axes: Axes) -> None:
 
 def _plot_theory(axes: Axes, curves: Sequence[ScalingCurve]) -> None:
     """Draw a 1 / sqrt(n K) guide line through the reference curve's last run."""
-    last = reference_curve(curves).rows[-1]
+    last = reference_curve(curves).runs[-1]
     counts = [count for curve in curves for count in curve.gradients]
     ends = np.array([min(counts), max(counts)])
     heights = (last.quality.excess or 0.0) * np.sqrt(last.times.gradients / ends)
@@ -150,7 +150,7 @@ def _plot_speedups(
 
 def _stable_curves(study: StudyReport) -> list[ScalingCurve]:
     """Return the curves without diverging runs, which would flatten all others."""
-    return scaling_curves([run for run in study.rows if not is_diverging(run)])
+    return scaling_curves([run for run in study.runs if not is_diverging(run)])
 
 
 def records(curves: Sequence[ScalingCurve]) -> list[Record]:
@@ -166,7 +166,7 @@ def records(curves: Sequence[ScalingCurve]) -> list[Record]:
             FieldHeading("speedup_seconds", "1"): speedup(curve, curves, "seconds"),
         }
         for curve in curves
-        for run in curve.rows
+        for run in curve.runs
     ]
 
 

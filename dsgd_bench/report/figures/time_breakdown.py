@@ -109,7 +109,7 @@ def _plot_load_balance(
     text_color = mpl.rcParams["text.color"]
     max_ratio = 1.0
     for config, position in zip(configs, positions, strict=True):
-        for run in config.group.rows:
+        for run in config.group.runs:
             steps = np.array(run.times.steps_per_rank, dtype=np.float64)
             if not steps.any():
                 continue
@@ -131,7 +131,7 @@ def records(configs: Configs) -> Iterator[Record]:
     # The newest category goes last, so that it shifts no released column.
     categories = sorted(present, key=lambda category: category == "loading")
     for config, _ in shown:
-        for run in config.group.rows:
+        for run in config.group.runs:
             spans = run.times.seconds_per_rank.items()
             for rank, steps in enumerate(run.times.steps_per_rank):
                 own = span_fractions({name: x[rank] for name, x in spans})

@@ -28,7 +28,7 @@ def plot_training_loss(configs: Configs) -> Figure:
     lines = {}
     for config in configs:
         color, _, dashes = styles[config.algorithm]
-        for run in config.group.rows:
+        for run in config.group.runs:
             if run.loop and run.loop.loss_curve:
                 times, losses = zip(*run.loop.loss_curve, strict=True)
                 (lines[config.algorithm],) = axes.plot(
@@ -49,7 +49,7 @@ def records(configs: Configs) -> Iterator[Record]:
             FieldHeading("loss", "1"): loss,
         }
         for config in configs
-        for run in config.group.rows
+        for run in config.group.runs
         for seconds, loss in (run.loop.loss_curve if run.loop else ())
     )
 

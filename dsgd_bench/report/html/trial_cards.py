@@ -85,7 +85,7 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
     """Yield a card for every trial, ordered by configuration."""
     verified = {trial.trial_id: trial for trial in study.verified}
     for index, config in enumerate(study.configs):
-        for run in config.group.rows:
+        for run in config.group.runs:
             trial_id, blocked = run.trial.id, run.times.blocked_map
             trace, checked = study.traces.get(trial_id), verified.get(trial_id)
             has_steps = blocked.shares.size > 0

@@ -95,7 +95,7 @@ def _describe_ratios(rows: Sequence[_Row]) -> list[str]:
         ratios = {
             "a restart" if _rolls_back(config) else "a stall": run.failures.stall_ratio
             for config in configs
-            for run in config.group.rows
+            for run in config.group.runs
             if run.failures and run.failures.stall_ratio
         }
         costs = " and ".join(

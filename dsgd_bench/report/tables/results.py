@@ -135,7 +135,7 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
         )
     if any(column.name == "staleness" for column in table.columns):
         sentences += staleness_notes(configs)
-    if any(run.stopped_at_target for config in configs for run in config.group.rows):
+    if any(run.stopped_at_target for config in configs for run in config.group.runs):
         sentences.append(STOPPED_NOTE)
     return sentences
 
@@ -193,7 +193,7 @@ def _more_repeats(configs: Sequence[ConfigSummary]) -> str:
 def reached_cell(config: ConfigSummary) -> str:
     """Return the count of runs at the target, plus any failures: "1/3, 1 crashed"."""
     group = config.group
-    count = len(group.rows)
+    count = len(group.runs)
     parts = [
         f"{group.reached}/{count}" if group.first.trial.target else f"{MISSING}/{count}"
     ]
@@ -212,12 +212,12 @@ def time_to_target_cell(config: ConfigSummary) -> str:
         if config.group.reached
         else "not reached"
     )
-    return legacy_runs.mark_if_legacy(text, config.group.rows)
+    return legacy_runs.mark_if_legacy(text, config.group.runs)
 
 
 def _free_average_cell(config: ConfigSummary) -> str:
     """Return the median time to target by the papers' convention."""
-    if legacy_runs.has_legacy(config.group.rows):
+    if legacy_runs.has_legacy(config.group.runs):
         return MISSING
     return _cost_formatter(lambda run: run.target.free_average)(config)
 
@@ -238,7 +238,7 @@ def speedup_cell(config: ConfigSummary) -> str:
         return "reference"
     if config.reference_missed_target and config.group.reached:
         crashed = config.reference and not any(
-            map(missed_target, config.reference.rows)
+            map(missed_target, config.reference.runs)
         )
         return f"{REFERENCE} {'failed' if crashed else 'missed the target'}"
     return format_speedup(
@@ -278,7 +278,7 @@ def _accuracy_gain_cell(config: ConfigSummary) -> str:
 
 def steps_cell(config: ConfigSummary) -> str:
     """Return the range of step counts over all ranks and runs."""
-    counts = [count for run in config.group.rows for count in run.times.steps_per_rank]
+    counts = [count for run in config.group.runs for count in run.times.steps_per_rank]
     if not counts:
         return MISSING
     low, high = min(counts), max(counts)
@@ -302,7 +302,7 @@ def _time_categories(groups: Sequence[RunGroup]) -> tuple[str, ...]:
     applies = {
         "group": any(group.first.trial.ranks_per_worker > 1 for group in groups),
         "loading": any(
-            r.times.loading_fraction for group in groups for r in group.rows
+            r.times.loading_fraction for group in groups for r in group.runs
         ),
     }
     return tuple(name for name in TIME_CATEGORIES if applies.get(name, True))
@@ -485,7 +485,7 @@ _OPTIONAL_COLUMNS = (
 
 def _loss_columns(configs: Sequence[ConfigSummary]) -> list[ReportColumn]:
     """Return columns for the final losses and each metric that the runs have."""
-    runs = (run.quality for config in configs for run in config.group.rows)
+    runs = (run.quality for config in configs for run in config.group.runs)
     # A metric that is the accuracy already has a column.
     names = dict.fromkeys(run.metric_name for run in runs if run.accuracy is None)
     metrics: list[tuple[str, Metric]] = [

@@ -39,7 +39,7 @@ def label(config: ConfigSummary) -> str:
 
 def latest_run(config: ConfigSummary) -> RunMetrics:
     """Return the latest run that took a step, or else the latest run."""
-    runs = config.group.rows
+    runs = config.group.runs
     return next((run for run in reversed(runs) if run.times.gradients), runs[-1])
 
 
@@ -96,7 +96,7 @@ def ranks_table(configs: Sequence[ConfigSummary]) -> ReportTable | None:
 
 
 def _runs_cell(config: ConfigSummary) -> str:
-    runs = len(config.group.rows)
+    runs = len(config.group.runs)
     incomplete = runs - config.group.statuses["completed"]
     return f"{runs} ({incomplete} incomplete)" if incomplete else str(runs)
 

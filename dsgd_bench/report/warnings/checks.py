@@ -134,9 +134,9 @@ class WarningContext:
     verdicts: Sequence[Verdict] = ()
 
     @property
-    def rows(self) -> list[RunMetrics]:
+    def runs(self) -> list[RunMetrics]:
         """Every run of the study."""
-        return [run for config in self.configs for run in config.group.rows]
+        return [run for config in self.configs for run in config.group.runs]
 
     @property
     def best_forms(self) -> list[ConfigSummary]:
@@ -146,12 +146,12 @@ class WarningContext:
 
     def of_recorded_runs(self) -> "WarningContext":
         """Return the context without the runs that have left no readable trace."""
-        rows = [
-            run for run in self.rows if run.provenance or run.status not in NO_TRACE
+        runs = [
+            run for run in self.runs if run.provenance or run.status not in NO_TRACE
         ]
-        if len(rows) == len(self.rows):
+        if len(runs) == len(self.runs):
             return self
-        return replace(self, configs=tuple(compare_configs(group_runs(rows))))
+        return replace(self, configs=tuple(compare_configs(group_runs(runs))))
 
 
 def check_crashed(context: WarningContext) -> Iterator[str]:
@@ -225,7 +225,7 @@ def check_unfinished(context: WarningContext) -> Iterator[str]:
 
 def check_disturbed(context: WarningContext) -> Iterator[str]:
     """Warn about runs whose ranks lost CPU time to causes outside the job."""
-    return disturbance.check_disturbed(context.rows, context.collected.folder)
+    return disturbance.check_disturbed(context.runs, context.collected.folder)
 
 
 def check_probes(context: WarningContext) -> Iterator[str]:
@@ -254,7 +254,7 @@ def check_repeated_workload(context: WarningContext) -> Iterator[str]:
 
 def check_earlier_rule(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms whose runs all used an earlier update rule."""
-    if kinds := {row.trial.algorithm for row in context.rows if row.trial.omits_rule}:
+    if kinds := {run.trial.algorithm for run in context.runs if run.trial.omits_rule}:
         yield (
             f"The runs of {', '.join(sorted(kinds))} used an update rule that has"
             " changed since. Run the study again for results under the current rule."
@@ -263,9 +263,9 @@ def check_earlier_rule(context: WarningContext) -> Iterator[str]:
 
 def check_obsolete_rule(context: WarningContext) -> Iterator[str]:
     """Count the runs that have been rerun under a later rule."""
-    if count := sum(map(obsolete_runs.is_obsolete, context.rows)):
+    if count := sum(map(obsolete_runs.is_obsolete, context.runs)):
         yield (
-            f"{count} of {len(context.rows)} runs used an update rule or a problem rule"
+            f"{count} of {len(context.runs)} runs used an update rule or a problem rule"
             " that has changed since, and have been rerun. They are listed as a"
             f" separate case, '{obsolete_runs.OBSOLETE}'; use the other one."
         )
@@ -273,7 +273,7 @@ def check_obsolete_rule(context: WarningContext) -> Iterator[str]:
 
 def check_legacy_definition(context: WarningContext) -> Iterator[str]:
     """Count the runs of a study that use the legacy definition of time to target."""
-    runs = context.rows
+    runs = context.runs
     if count := sum(run.target.legacy for run in runs):
         effect = (
             "Their times are not comparable with the others, and are listed as a"
@@ -290,7 +290,7 @@ def check_legacy_definition(context: WarningContext) -> Iterator[str]:
 
 def check_workload(context: WarningContext) -> Iterator[str]:
     """Repeat the warnings that probing a workload gave, each kind once."""
-    texts = (text for run in context.rows for text in run.origin.workload_caveats)
+    texts = (text for run in context.runs for text in run.origin.workload_caveats)
     # The figures in a warning differ between seeds.
     by_opening = {tuple(text.split()[:3]): text for text in texts}
     yield from map(printable, by_opening.values())
@@ -389,7 +389,7 @@ def check_target_never_reached(context: WarningContext) -> Iterator[str]:
 def check_target_partly_missed(context: WarningContext) -> Iterator[str]:
     """Warn about configurations in which only some runs reached the target."""
     misses = {
-        id(config): sum(map(missed_target, config.group.rows)) - _left_target(config)
+        id(config): sum(map(missed_target, config.group.runs)) - _left_target(config)
         for config in context.configs
     }
     configs = [
@@ -420,7 +420,7 @@ def check_target_not_sustained(context: WarningContext) -> Iterator[str]:
 
 def _left_target(config: ConfigSummary) -> int:
     """Count the runs that met the target but did not stay there."""
-    runs = config.group.rows
+    runs = config.group.runs
     return sum(run.at_first_crossing().reached and not run.reached for run in runs)
 
 
@@ -428,7 +428,7 @@ def _share_of_runs(
     count: int, configs: Sequence[ConfigSummary], context: WarningContext
 ) -> str:
     """Return "adpsgd (4 nodes): 1 of 3 runs"."""
-    runs = sum(len(config.group.rows) for config in configs)
+    runs = sum(len(config.group.runs) for config in configs)
     return f"{describe_configs(configs, context.configs)}: {count} of {runs} runs"
 
 
@@ -442,9 +442,9 @@ def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
     # Compare each rank count separately, because more ranks may need more hosts.
     # The transport between workers also depends on how many of them share a node.
     seen: dict[tuple[str, int, int], set[str]] = {}
-    finished = [run for run in context.rows if run.times.per_epoch]
+    finished = [run for run in context.runs if run.times.per_epoch]
     ignored = HOST_IDENTITY_KEYS if all(map(has_speeds, finished)) else ()
-    for run in context.rows:
+    for run in context.runs:
         for name, value in flatten_provenance(run.provenance).items():
             if name in ignored:
                 continue
@@ -463,7 +463,7 @@ def check_mixed_provenance(context: WarningContext) -> Iterator[str]:
             " comparable. Run the whole study on one machine with one MPI library, and"
             " use a separate results folder for each setup."
         )
-    if variables := mixed_variables(context.rows):
+    if variables := mixed_variables(context.runs):
         details = "; ".join(
             f"{name}: {' and '.join(sorted({x for x in values if x is not None}))}"
             for name, values in list(variables.items())[:4]
@@ -483,7 +483,7 @@ def _needs_collectives(run: RunMetrics) -> bool:
 
 def check_mixed_machines(context: WarningContext) -> Iterator[str]:
     """Warn if the runs of one table used different machine file settings."""
-    values_by_key = machine_settings(context.rows)
+    values_by_key = machine_settings(context.runs)
     mixed = {
         key: set(values)
         for key, values in values_by_key.items()
@@ -504,12 +504,12 @@ def check_mixed_machines(context: WarningContext) -> Iterator[str]:
 def check_known_mpi_bugs(context: WarningContext) -> Iterator[str]:
     """Warn about known MPI library bugs that could have affected the runs."""
     counts: dict[str, int] = {}
-    for run in context.rows:
+    for run in context.runs:
         for bug in run.origin.known_bugs:
             counts[bug] = counts.get(bug, 0) + 1
     for bug, count in counts.items():
         yield (
-            f"{count} of {len(context.rows)} runs may be affected by a known bug in"
+            f"{count} of {len(context.runs)} runs may be affected by a known bug in"
             f" their MPI library: {bug}."
         )
 
@@ -517,7 +517,7 @@ def check_known_mpi_bugs(context: WarningContext) -> Iterator[str]:
 def check_unknown_link_hosts(context: WarningContext) -> Iterator[str]:
     """Warn about hosts that have links in the machine file but ran no rank."""
     all_links = [
-        links for run in context.rows if (links := HostLinks.of(run.provenance))
+        links for run in context.runs if (links := HostLinks.of(run.provenance))
     ]
     unknown = sorted({printable(name) for links in all_links for name in links.unknown})
     if unknown:
@@ -535,7 +535,7 @@ def check_recording_coverage(context: WarningContext) -> Iterator[str]:
     """
     late: Counter[RecordedSeries] = Counter()
     outlasted: dict[RecordedSeries, list[float]] = {}
-    for run in context.rows:
+    for run in context.runs:
         seconds = run.quality.curve[-1][0] if run.quality.curve else 0.0
         for recording in ending_before(seconds, run.trial.factors):
             outlasted.setdefault(recording, []).append(seconds)
@@ -543,13 +543,13 @@ def check_recording_coverage(context: WarningContext) -> Iterator[str]:
     for recording, count in sorted(late.items()):
         yield (
             f"{recording.key} has no effect before {format_number(recording.first)} s,"
-            f" and {count} of {len(context.rows)} runs ended earlier, so it slowed"
+            f" and {count} of {len(context.runs)} runs ended earlier, so it slowed"
             " nothing in them. Write its times as seconds since the start of the run."
         )
     for recording, durations in sorted(outlasted.items()):
         yield (
             f"The entries of {recording.key} end at {format_number(recording.last)} s,"
-            f" but {len(durations)} of {len(context.rows)} runs lasted longer, up to"
+            f" but {len(durations)} of {len(context.runs)} runs lasted longer, up to"
             f" {format_number(max(durations))} s: {recording.afterwards}. If this is"
             " not intended, extend the file to cover the whole run."
         )
@@ -557,7 +557,7 @@ def check_recording_coverage(context: WarningContext) -> Iterator[str]:
 
 def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
     """Warn about algorithms whose declared `Facts` are incomplete or not stored."""
-    facts = {run.trial.algorithm: run.trial.facts for run in context.rows}
+    facts = {run.trial.algorithm: run.trial.facts for run in context.runs}
     for kind, declared in facts.items():
         if declared is None or (
             isinstance(declared, StoredAlgorithm) and not declared.complete
@@ -576,7 +576,7 @@ def check_incomplete_facts(context: WarningContext) -> Iterator[str]:
 
 def check_oversubscribed(context: WarningContext) -> Iterator[str]:
     """Warn if ranks had to share CPU cores."""
-    runs = [run for run in context.rows if run.origin.oversubscribed]
+    runs = [run for run in context.runs if run.origin.oversubscribed]
     if not runs:
         return
     largest = max(runs, key=lambda run: run.trial.ranks)
@@ -603,10 +603,10 @@ def check_oversubscribed(context: WarningContext) -> Iterator[str]:
 
 def check_shared_gpus(context: WarningContext) -> Iterator[str]:
     """Warn if ranks shared a GPU without NVIDIA's Multi-Process Service (MPS)."""
-    gpus = [gpu for run in context.rows for gpu in run.origin.gpus]
+    gpus = [gpu for run in context.runs for gpu in run.origin.gpus]
     ranks_per_gpu = max((gpu.ranks for gpu in gpus if not gpu.mps), default=1)
     hosts: set[str] = set()
-    for run in context.rows:
+    for run in context.runs:
         for worker, gpu in enumerate(run.origin.gpus):
             if gpu.ranks > 1 and not gpu.mps:
                 hosts |= select_hosts(run, [worker])
@@ -635,7 +635,7 @@ def check_rocm_fallbacks(context: WarningContext) -> Iterator[str]:
 
 
 def _ran_on_rocm(context: WarningContext) -> bool:
-    gpus = (gpu for run in context.rows for gpu in run.origin.gpus)
+    gpus = (gpu for run in context.runs for gpu in run.origin.gpus)
     return any(gpu.platform == ROCM.name for gpu in gpus)
 
 
@@ -643,7 +643,7 @@ def check_nccl_baseline(context: WarningContext) -> Iterator[str]:
     """Warn if AllReduce-SGD ran on several GPU ranks without NCCL."""
     choices = [
         min(run.origin.gpu_libraries, key=lambda choice: choice.library == "nccl")
-        for run in context.rows
+        for run in context.runs
         if run.origin.gpu_libraries and _all_reduces_gradients(run.trial.facts)
     ]
     reasons = [choice.why for choice in choices if choice.library != "nccl"]
@@ -668,7 +668,7 @@ def _all_reduces_gradients(facts: Algorithm | None) -> bool:
 def check_numpy_kernels(context: WarningContext) -> Iterator[str]:
     """Warn if ranks of a timed CPU study used NumPy instead of the compiled kernels."""
     runs = [
-        run for run in context.rows if run.fabric != "virtual" and not run.origin.gpus
+        run for run in context.runs if run.fabric != "virtual" and not run.origin.gpus
     ]
     if not any(run.origin.host_kernels for run in runs):
         return  # results of a version without compiled kernels
@@ -693,7 +693,7 @@ def check_rma_progress(context: WarningContext) -> Iterator[str]:
     """Warn if the MPI library lacked asynchronous passive-target RMA progress."""
     runs = [
         run
-        for run in context.rows
+        for run in context.runs
         if (facts := run.trial.facts) and not (facts.end_together or facts.control)
     ]
     waiting = [run for run in runs if "waits" in _non_passive_verdicts(run.progress)]
@@ -741,14 +741,14 @@ def _lacks_spare_core(run: RunMetrics) -> bool:
 
 def check_interrupted(context: WarningContext) -> Iterator[str]:
     """Warn about runs that were stopped and resumed from a checkpoint."""
-    runs = [run for run in context.rows if run.interruptions]
+    runs = [run for run in context.runs if run.interruptions]
     if runs:
         max_interruptions = max(run.interruptions for run in runs)
         how_often = f"up to {max_interruptions} times"
         if max_interruptions == 1:
             how_often = "once"
         yield (
-            f"{len(runs)} of {len(context.rows)} runs were stopped {how_often},"
+            f"{len(runs)} of {len(context.runs)} runs were stopped {how_often},"
             " and resumed from a checkpoint. The clock was paused, but messages in"
             " flight were delivered first, caches were cold afterwards, and the nodes"
             ' may have changed. If times matter, set when_stopped = "rerun" in the'
@@ -758,7 +758,7 @@ def check_interrupted(context: WarningContext) -> Iterator[str]:
 
 def check_pauses(context: WarningContext) -> Iterator[str]:
     """Warn if waiting at pauses for evaluations or checkpoints has slowed a run."""
-    run = max(context.rows, key=lambda run: run.times.pause_fraction, default=None)
+    run = max(context.runs, key=lambda run: run.times.pause_fraction, default=None)
     if run is not None and run.times.pause_fraction > MAX_PAUSE_FRACTION:
         slowdown = (
             "" if run.trial.slowdown == "none" else f" ({name_slowdown(run.trial)})"
@@ -776,7 +776,7 @@ def check_time_resolution(context: WarningContext) -> Iterator[str]:
     """Warn about the time to target with the coarsest resolution, if too coarse."""
     gaps = {
         run.target.resolution / run.target.seconds: run
-        for run in context.rows
+        for run in context.runs
         if run.target.resolution
         and run.target.seconds
         and not resources.is_limited(run)
@@ -807,12 +807,12 @@ def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]
     """Warn if sampling error in the loss may decide whether the target was reached."""
     groups = [config.group for config in context.configs if not config.is_control]
     runs = [
-        run for group in groups for run in group.rows if _is_within_sampling_error(run)
+        run for group in groups for run in group.runs if _is_within_sampling_error(run)
     ]
     if runs:
         largest_error = max(run.quality.loss_error or 0.0 for run in runs)
         yield (
-            f"In {len(runs)} of {len(context.rows)} runs the lowest loss is within"
+            f"In {len(runs)} of {len(context.runs)} runs the lowest loss is within"
             f" {UNCERTAIN_STANDARD_ERRORS:g} standard errors"
             f" ({format_number(largest_error)}) of the target. The loss is estimated on"
             " a sample, so evaluating all training data could change whether the target"
@@ -822,7 +822,7 @@ def check_target_within_sampling_error(context: WarningContext) -> Iterator[str]
 
 def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
     """Warn if some runs were evaluated on a sample and others on all training data."""
-    errors = [run.quality.loss_error for run in context.rows]
+    errors = [run.quality.loss_error for run in context.runs]
     sampled = sum(1 for error in errors if error)
     if sampled and 0.0 in errors:
         yield (
@@ -835,7 +835,7 @@ def check_mixed_evaluation(context: WarningContext) -> Iterator[str]:
 
 def check_few_repeats(context: WarningContext) -> Iterator[str]:
     """Warn if a configuration has too few runs for a confidence interval."""
-    counts = [len(config.group.rows) for config in context.configs]
+    counts = [len(config.group.runs) for config in context.configs]
     fewest = min(counts, default=MIN_RUNS)
     if fewest < MIN_RUNS:
         yield (
@@ -847,7 +847,7 @@ def check_few_repeats(context: WarningContext) -> Iterator[str]:
 
 def _adapt_check(
     check: Callable[[Any], Iterator[str]],
-    part: Literal["configs", "best_forms", "rows", "collected"],
+    part: Literal["configs", "best_forms", "runs", "collected"],
 ) -> Callable[[WarningContext], Iterator[str]]:
     """Return a check of one part of the context, keeping its docstring."""
     return wraps(check)(lambda context: check(getattr(context, part)))
@@ -858,15 +858,15 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "nameless": check_unidentified_failures,
     "copied": check_duplicates,
     "unreadable": check_unreadable,
-    KNOWN_FAULT: _adapt_check(corrections.check_known_faults, "rows"),
+    KNOWN_FAULT: _adapt_check(corrections.check_known_faults, "runs"),
     "left-out": _adapt_check(requests.check_left_out, "collected"),
-    "unreached-rate": _adapt_check(requests.check_link_rates, "rows"),
+    "unreached-rate": _adapt_check(requests.check_link_rates, "runs"),
     "missing": check_missing,
     "unfinished": check_unfinished,
     "unlike-jobs": check_unlike_jobs,
-    "misplaced-ranks": _adapt_check(placement.check_planned_nodes, "rows"),
-    "no-network": _adapt_check(placement.check_large_messages, "rows"),
-    "rank-order": _adapt_check(placement.check_rank_order, "rows"),
+    "misplaced-ranks": _adapt_check(placement.check_planned_nodes, "runs"),
+    "no-network": _adapt_check(placement.check_large_messages, "runs"),
+    "rank-order": _adapt_check(placement.check_rank_order, "runs"),
     "uncompared-jobs": _adapt_check(jobs.check_uncompared_jobs, "configs"),
     LEGACY_DEFINITION: check_legacy_definition,
     "replaced-plugin": check_replaced,
@@ -877,20 +877,20 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "diverged": check_diverged,
     "early-target": _adapt_check(pilot.check_early_target, "collected"),
     "unsearched-period": _adapt_check(pilot.check_unsearched_period, "collected"),
-    "unused-rdma": _adapt_check(resources.check_unused_rdma, "rows"),
-    "loading": _adapt_check(resources.check_loading, "rows"),
+    "unused-rdma": _adapt_check(resources.check_unused_rdma, "runs"),
+    "loading": _adapt_check(resources.check_loading, "runs"),
     "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
     "flatters": check_target_partly_missed,
     "not-sustained": check_target_not_sustained,
     "no-balanced-baseline": check_balanced_baseline,
-    "unequal-nodes": _adapt_check(node_forms.check_unequal_nodes, "rows"),
-    "single-worker": _adapt_check(node_forms.check_single_worker, "rows"),
+    "unequal-nodes": _adapt_check(node_forms.check_unequal_nodes, "runs"),
+    "single-worker": _adapt_check(node_forms.check_single_worker, "runs"),
     "omitted-forms": _adapt_check(node_forms.check_omitted_forms, "collected"),
-    "untimed-all-reduce": _adapt_check(resources.check_untimed_all_reduce, "rows"),
-    "no-node-sum": _adapt_check(resources.check_node_sums, "rows"),
-    "idle-links": _adapt_check(resources.check_idle_links, "rows"),
+    "untimed-all-reduce": _adapt_check(resources.check_untimed_all_reduce, "runs"),
+    "no-node-sum": _adapt_check(resources.check_node_sums, "runs"),
+    "idle-links": _adapt_check(resources.check_idle_links, "runs"),
     "no-failure": _adapt_check(failures.check_no_failure, "configs"),
     "recovering": _adapt_check(failures.check_constant_recovery, "configs"),
     "one-policy": _adapt_check(failures.check_both_policies, "configs"),
@@ -902,7 +902,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "mixed-provenance": check_mixed_provenance,
     "mixed-machines": check_mixed_machines,
     "known-bugs": check_known_mpi_bugs,
-    "excess-traffic": _adapt_check(resources.check_excess_traffic, "rows"),
+    "excess-traffic": _adapt_check(resources.check_excess_traffic, "runs"),
     "strange-links": check_unknown_link_hosts,
     SHORT_RECORDINGS: check_recording_coverage,
     "unsaid": check_incomplete_facts,
@@ -912,17 +912,17 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "shared-gpus": check_shared_gpus,
     "rocm": check_rocm_fallbacks,
     "no-nccl": check_nccl_baseline,
-    "no-ipc": _adapt_check(gpu_warnings.check_ipc_fallback, "rows"),
-    "nccl-sockets": _adapt_check(gpu_warnings.check_nccl_network, "rows"),
-    "slow-mpi": _adapt_check(gpu_warnings.check_mpi_network, "rows"),
-    "shared-nics": _adapt_check(gpu_warnings.check_shared_nics, "rows"),
-    "staging-cores": _adapt_check(gpu_warnings.check_staging_cores, "rows"),
-    "numa": _adapt_check(gpu_warnings.check_numa, "rows"),
+    "no-ipc": _adapt_check(gpu_warnings.check_ipc_fallback, "runs"),
+    "nccl-sockets": _adapt_check(gpu_warnings.check_nccl_network, "runs"),
+    "slow-mpi": _adapt_check(gpu_warnings.check_mpi_network, "runs"),
+    "shared-nics": _adapt_check(gpu_warnings.check_shared_nics, "runs"),
+    "staging-cores": _adapt_check(gpu_warnings.check_staging_cores, "runs"),
+    "numa": _adapt_check(gpu_warnings.check_numa, "runs"),
     "numpy-kernels": check_numpy_kernels,
     "progress": check_rma_progress,
     "interrupted": check_interrupted,
     "pauses": check_pauses,
-    "snapshot-memory": _adapt_check(resources.check_snapshot_budget, "rows"),
+    "snapshot-memory": _adapt_check(resources.check_snapshot_budget, "runs"),
     "coarse-copies": check_time_resolution,
     "doubtful-target": check_target_within_sampling_error,
     "mixed-evaluation": check_mixed_evaluation,
@@ -988,7 +988,7 @@ def _runs_with_status(
     context: WarningContext, status: str
 ) -> Iterator[tuple[ConfigSummary, list[RunMetrics]]]:
     for config in context.configs:
-        runs = [run for run in config.group.rows if run.status == status]
+        runs = [run for run in config.group.runs if run.status == status]
         if runs:
             yield config, runs
 
@@ -998,7 +998,7 @@ def _parenthesize(reason: str) -> str:
 
 
 def _count_runs(runs: Sequence[RunMetrics], config: ConfigSummary) -> str:
-    return f"{len(runs)} of {len(config.group.rows)} runs"
+    return f"{len(runs)} of {len(config.group.runs)} runs"
 
 
 def _lacks_balancing(configs: Sequence[ConfigSummary]) -> bool:
@@ -1016,7 +1016,7 @@ def _lacks_balancing(configs: Sequence[ConfigSummary]) -> bool:
 def _sent_nothing(config: ConfigSummary) -> bool:
     return not config.is_control and all(
         run.trial.workers > 1 and run.traffic.bytes_out == 0
-        for run in config.group.rows
+        for run in config.group.runs
     )
 
 

@@ -12,7 +12,7 @@ def check_no_failure(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     affected = [config for config in configs if config.can_win and _spared(config)]
     if not affected:
         return
-    runs = [run for config in affected for run in config.group.rows]
+    runs = [run for config in affected for run in config.group.runs]
     end = "the target" if runs[0].trial.target else "the end"
     yield (
         f"No failure preceded {end} in {sum(map(_spared, affected))} of {len(runs)}"
@@ -25,7 +25,7 @@ def check_constant_recovery(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn about runs whose recovery outlasts the time between failures."""
     affected = []
     for config in configs:
-        runs = [run.failures for run in config.group.rows if run.failures]
+        runs = [run.failures for run in config.group.runs if run.failures]
         if any(run.failures > 1 and (run.stall_ratio or 0) >= 1 for run in runs):
             affected.append(config)
     if affected:
@@ -58,8 +58,8 @@ def check_both_policies(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 
 def _spared(config: ConfigSummary) -> int:
     """Count the runs that could have seen a failure, but did not."""
-    rows = config.group.rows
-    return sum(not run.failures.failures for run in rows if run.failures)
+    runs = config.group.runs
+    return sum(not run.failures.failures for run in runs if run.failures)
 
 
 def _baseline_lacks(policy: str, configs: Sequence[ConfigSummary]) -> bool:

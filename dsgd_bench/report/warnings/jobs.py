@@ -52,7 +52,7 @@ def check_uncompared_jobs(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn if jobs differ in both hosts and batch size, which can hide slower hosts."""
     hosts: set[str] = set()
     for rivals in split_by_condition(configs).values():
-        runs = [run for config in rivals for run in config.group.rows]
+        runs = [run for config in rivals for run in config.group.runs]
         if (uncompared := find_uncompared_hosts(runs)) and not find_slower_jobs(runs):
             hosts |= uncompared
     if hosts:
@@ -95,4 +95,4 @@ def _list_comparisons(configs: Sequence[ConfigSummary]) -> list[list[RunMetrics]
         workload = frozenset(x for x in settings if x[0].startswith(WORKLOAD_PREFIXES))
         by_workload[workload].append(config)
     groups = [*split_by_condition(configs).values(), *by_workload.values()]
-    return [[run for config in group for run in config.group.rows] for group in groups]
+    return [[run for config in group for run in config.group.runs] for group in groups]

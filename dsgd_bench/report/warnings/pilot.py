@@ -20,7 +20,7 @@ def check_early_target(collected: CollectedTrials) -> Iterator[str]:
     """Warn if a workload's pilot does not suit its trials on more than 8 ranks."""
     trials = [
         run.trial
-        for run in collected.rows
+        for run in collected.runs
         if run.trial.ranks > MAX_EARLY_RANKS
         and run.trial.factors.get("problem.kind") == "torch"
         and "pilot" in run.trial.origins.values()
@@ -55,7 +55,7 @@ def check_unsearched_period(collected: CollectedTrials) -> Iterator[str]:
     """Name the algorithms with local steps, whose period the pilot does not search."""
     names = {
         name_kind(run.trial.algorithm)
-        for run in collected.rows
+        for run in collected.runs
         if (run.trial.factors.get("algorithm.every") or 1) > 1
         and run.trial.origins.get("rate") == "pilot"
     }

@@ -78,11 +78,11 @@ def check_snapshot_budget(runs: Sequence[RunMetrics]) -> Iterator[str]:
         )
 
 
-def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:
+def check_loading(runs: Sequence[RunMetrics]) -> Iterator[str]:
     """Warn about runs in which a worker spent a tenth of its time loading data."""
     slowed = [
         run
-        for run in rows
+        for run in runs
         if run.times.loading_fraction >= MIN_LOADING_FRACTION
         and run.times.loading_per_step >= MIN_LOADING_SECONDS
     ]
@@ -96,7 +96,7 @@ def check_loading(rows: Sequence[RunMetrics]) -> Iterator[str]:
             " the data to a faster file system."
         )
     yield (
-        f"Loading data decided the times of {len(slowed)} of {len(rows)} runs: a worker"
+        f"Loading data decided the times of {len(slowed)} of {len(runs)} runs: a worker"
         f" spent up to {format_percent(worst.times.loading_fraction)} % of its time on"
         f" it ({name_kind(worst.trial.algorithm)}). That hides the differences in"
         f" communication. {remedy}"

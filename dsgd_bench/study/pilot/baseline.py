@@ -20,7 +20,7 @@ import numpy as np
 
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.config.cells.protocols import Search
-from dsgd_bench.study.pilot import derived_rows, rules
+from dsgd_bench.study.pilot import derived_searches, rules
 from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.stacked.curves import Curve
@@ -76,7 +76,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     budget = intervals * interval
     if runs.target_steps:
         interval = runs.target_epochs / MEDIAN_INTERVALS
-    momentum = derived_rows.find_momentum(
+    momentum = derived_searches.find_momentum(
         batches, runs.reference.optimizer, runs.protocol
     )
     lr = _minimize_loss(runs, batches, momentum, MEDIAN_INTERVALS * interval)
@@ -111,7 +111,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
         STACKED_BATCH_FACTORS if runs.is_stacked else ()
     ):
         if (count := int(batches * factor)) >= 1:
-            guess = derived_rows.guess_baseline(
+            guess = derived_searches.guess_baseline(
                 count, searches, runs.reference.optimizer, runs.protocol
             )
             start = guess.lr, guess.momentum

@@ -24,13 +24,13 @@ from dsgd_bench.spec.tuning import PilotSpec
 from dsgd_bench.study import message_fit, plan, results_folder, search_runs
 from dsgd_bench.study.pilot import (
     baseline,
-    derived_rows,
-    other_rows,
+    derived_searches,
+    other_searches,
     record,
     rules,
     target_steps,
-    workload_rows,
     workload_search,
+    workload_table,
 )
 from dsgd_bench.study.pilot.families import find_families
 from dsgd_bench.study.pilot.record import PilotRecord
@@ -110,7 +110,7 @@ def _locate_first_steps(study: Study, results: Path) -> Path:
 
 
 def _complete(study: Study, setup: PilotSetup, *, may_run: bool) -> PilotRecord | None:
-    """Return a study's choices with all rows; None if some need a run that may not."""
+    """Return a study's choices; None if a search needs a run that is not allowed."""
     study, earlier = keep_target(study, setup.results)
     if earlier:
         target = earlier.target_loss
@@ -126,9 +126,9 @@ def _complete(study: Study, setup: PilotSetup, *, may_run: bool) -> PilotRecord 
     if chosen is None:
         return None
     if chosen.target_steps and chosen.searches and is_workload(study):
-        chosen = _add_workload_rows(study, chosen, setup, may_run=may_run)
+        chosen = _add_workload_searches(study, chosen, setup, may_run=may_run)
     else:
-        chosen = _add_rows(study, chosen, setup, may_run=may_run)
+        chosen = _add_searches(study, chosen, setup, may_run=may_run)
     if chosen and (chosen.target_steps or not resolve.list_for_pilot(study)):
         return structs.replace(chosen, families=find_families(study))
     return chosen
@@ -141,8 +141,8 @@ def keep_target(study: Study, results: Path) -> tuple[Study, PilotRecord | None]
     Returns the study, and the record of that pilot.
     """
     protocol = protocols.find(study.tables)
-    has_own_rows = protocol and protocol.pilots_each_row
-    if not (has_own_rows and TARGET in resolve.list_for_pilot(study)):
+    has_own_searches = protocol and protocol.pilots_each_algorithm
+    if not (has_own_searches and TARGET in resolve.list_for_pilot(study)):
         return study, None
     earlier = read_choices(_without_rate(study), results)
     if earlier is None or earlier.target_loss is None or read_choices(study, results):
@@ -159,19 +159,19 @@ def _without_rate(study: Study) -> Study:
 
 
 def read_choices(study: Study, results: Path) -> PilotRecord | None:
-    """Return the record of all-reduce's runs, which has no other algorithm's rows."""
+    """Return the record of all-reduce's runs, without other algorithms' searches."""
     return record.read(_locate(study, list_references(study), results))
 
 
 def _locate(study: Study, references: Sequence[Trial], results: Path) -> Path:
-    keys, has_own_rows = (
+    keys, has_own_searches = (
         resolve.list_for_pilot(study),
-        gives_own_rows(study, references),
+        gives_own_searches(study, references),
     )
     steps = target_steps.read_steps(study)
-    if steps and TARGET in keys and not (has_own_rows and BUDGET in keys):
+    if steps and TARGET in keys and not (has_own_searches and BUDGET in keys):
         keys.append(f"{steps} steps")  # otherwise, the references' budget has them
-    if has_own_rows:
+    if has_own_searches:
         keys.append(find_protocol(study).name)
     return record.locate(results / study.name, references, keys)
 
@@ -200,14 +200,14 @@ def prepare_runs(
 
 
 def find_protocol(study: Study) -> protocols.Protocol:
-    """Return the version from whose searches a pilot derives its rows."""
+    """Return the version from whose shipped searches a pilot derives its own."""
     return protocols.find(study.tables) or protocols.SHIPPED
 
 
-def gives_own_rows(study: Study, references: Sequence[Trial]) -> bool:
+def gives_own_searches(study: Study, references: Sequence[Trial]) -> bool:
     """Return whether each algorithm gets its own rate, instead of a shared one."""
     protocol = protocols.find(study.tables)
-    if not (protocol and protocol.pilots_each_row) or len(references) > 1:
+    if not (protocol and protocol.pilots_each_algorithm) or len(references) > 1:
         return False
     optimizers = sweep.alternatives(study.tables.get("optimizer", {}))
     return not any(map(resolve.writes_rate, optimizers))
@@ -250,19 +250,20 @@ def apply_record(study: Study, chosen: PilotRecord, part: int = 0) -> Study:
     """Return a study in which the open keys of one part have the pilot's values."""
     values = {key: getattr(chosen, key) for key in PilotSpec.__struct_fields__}
     table = {key: x for key, x in values.items() if x is not None and x != {}}
-    table[resolve.ROWS] = [structs.asdict(row) for row in chosen.searches]
+    table[resolve.SEARCHES] = [structs.asdict(search) for search in chosen.searches]
     tables = problem_parts.with_choices(study.tables, part, table)
     return read_study(structs.replace(study, tables=tables))
 
 
-def _add_rows(
+def _add_searches(
     study: Study, chosen: PilotRecord, setup: PilotSetup, *, may_run: bool
 ) -> PilotRecord:
-    """Return the choices with all algorithms' rows in place of all-reduce's."""
+    """Return the choices with all algorithms' searches in place of all-reduce's."""
     references = list_references(study)
     sources = resolve.read_sources(study.tables, study.path.parent)
     if not (
-        gives_own_rows(study, references) and (chosen.searches or sources.is_searched)
+        gives_own_searches(study, references)
+        and (chosen.searches or sources.is_searched)
     ):
         return chosen
     protocol = find_protocol(study)
@@ -272,71 +273,77 @@ def _add_rows(
     elif chosen.target_loss is not None:
         runs = runs.with_target(chosen.target_loss)
     derived = [
-        derived_rows.derive(row, chosen.searches, runs.reference.optimizer, protocol)
-        for row in (protocol.read_searches() if chosen.searches else ())
+        derived_searches.derive(
+            search, chosen.searches, runs.reference.optimizer, protocol
+        )
+        for search in (protocol.read_searches() if chosen.searches else ())
     ]
     tasks = {}
     if not any(map(search_runs.needs_gpu, study.trials)):  # the simulator has none
-        for task in other_rows.list_tasks(study, runs, derived):
-            start = [str(task.row.lr), str(task.row.momentum)]
+        for task in other_searches.list_tasks(study, runs, derived):
+            start = [str(task.search.lr), str(task.search.momentum)]
             tasks[record.locate(setup.results / study.name, [task.trial], start)] = task
     pending = {path: task for path, task in tasks.items() if not record.read(path)}
     if pending and may_run:
         _run_tasks(pending, setup)
     checked, added = {}, list[protocols.Search]()
     for path, task in tasks.items():
-        for row in (record.read(path) or NO_CHOICES).searches:
+        for search in (record.read(path) or NO_CHOICES).searches:
             if task.is_search:
-                added.append(row)
+                added.append(search)
             else:
-                checked[task.row] = row
-    rows = other_rows.apply_checks(derived, checked) + added
-    return structs.replace(chosen, searches=tuple(rows))
+                checked[task.search] = search
+    searches = other_searches.apply_checks(derived, checked) + added
+    return structs.replace(chosen, searches=tuple(searches))
 
 
-def _add_workload_rows(
+def _add_workload_searches(
     study: Study, chosen: PilotRecord, setup: PilotSetup, *, may_run: bool
 ) -> PilotRecord | None:
-    """Return the choices with all rows; None if some need a run that may not."""
+    """Return the choices with all searches; None if some need a run that may not."""
     (runs,) = prepare_runs(study, setup, chosen)
     if chosen.target_loss is not None:
         runs = runs.with_target(chosen.target_loss)
-    pending: list[workload_rows.RateTask] = []
+    pending: list[workload_table.RateTask] = []
     settle = partial(_settle, setup=setup) if may_run else pending.append
     folder = setup.results / study.name
-    rows = workload_rows.derive_rows(study, runs, chosen.searches[0], folder, settle)
-    return None if pending else structs.replace(chosen, searches=tuple(rows))
+    searches = workload_table.derive_searches(
+        study, runs, chosen.searches[0], folder, settle
+    )
+    return None if pending else structs.replace(chosen, searches=tuple(searches))
 
 
-def _settle(task: workload_rows.RateTask, setup: PilotSetup) -> protocols.Search | None:
+def _settle(
+    task: workload_table.RateTask, setup: PilotSetup
+) -> protocols.Search | None:
     """Run a task, and add its result to its record."""
-    name = f"{name_kind(task.row.kind)} on {pluralize(task.row.ranks, 'rank')}"
+    name = f"{name_kind(task.search.kind)} on {pluralize(task.search.ranks, 'rank')}"
     try:
         with threadpool_limits(1):
-            row = task.run()
+            search = task.run()
     except FailedRunError as error:
-        if task.row.kind == BASELINE:
+        if task.search.kind == BASELINE:
             raise
         setup.announce(f"warning: {name} keeps an untested rate, because {error}")
         return None
     with lock_records(task.path.parent):
         stored = (record.read(task.path) or NO_CHOICES).searches
-        batches = derived_rows.count_batches(row)
-        if all(derived_rows.count_batches(other) != batches for other in stored):
-            stored += (row,)  # unless another job was first
+        batches = derived_searches.count_batches(search)
+        if all(derived_searches.count_batches(other) != batches for other in stored):
+            stored += (search,)  # unless another job was first
             record.write(task.path, PilotRecord(None, None, None, searches=stored))
-    if row.kind != BASELINE and not row.has_reached_target:
+    if search.kind != BASELINE and not search.has_reached_target:
         setup.announce(f"warning: {name} missed the pilot's target at every rate")
-    # As in the record, so that later commands derive the same rows.
-    return PilotRecord(None, None, None, searches=(row,)).searches[0]
+    # As in the record, so that later commands derive the same searches.
+    return PilotRecord(None, None, None, searches=(search,)).searches[0]
 
 
-def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None:
+def _run_tasks(tasks: dict[Path, other_searches.SearchTask], setup: PilotSetup) -> None:
     """Announce and run checks and searches, and store each result under its path."""
     estimates = [task.estimate_seconds() for task in tasks.values()]
     seconds = None if None in estimates else sum(filter(None, estimates))
     setup.admit(seconds)
-    kinds = sorted({task.row.kind for task in tasks.values() if task.is_search})
+    kinds = sorted({task.search.kind for task in tasks.values() if task.is_search})
     work = "checking the other algorithms' learning rates"
     if kinds:
         work = f"searching the learning rates of {', '.join(kinds)}"
@@ -348,24 +355,24 @@ def _run_tasks(tasks: dict[Path, other_rows.RowTask], setup: PilotSetup) -> None
                 continue
             results_folder.check_writable(path.parent)
             try:
-                row = task.run()
-            except Exception as error:  # noqa: BLE001 (the other rows can still run)
+                search = task.run()
+            except Exception as error:  # noqa: BLE001 (the other searches can still run)
                 setup.announce(
-                    f"warning: {task.row.kind} keeps an untested learning rate, "
+                    f"warning: {task.search.kind} keeps an untested learning rate, "
                     f"because its simulation failed ({loader.describe_failure(error)})"
                 )
                 continue
-            record.write(path, PilotRecord(None, None, None, searches=(row,)))
-        if task.is_search and not row.has_reached_target:
+            record.write(path, PilotRecord(None, None, None, searches=(search,)))
+        if task.is_search and not search.has_reached_target:
             setup.announce(
-                f"warning: {row.kind} missed the target at every rate of its search on "
-                f"{pluralize(row.ranks, 'rank')}, and counts as untuned"
+                f"warning: {search.kind} missed the target at every rate of its search "
+                f"on {pluralize(search.ranks, 'rank')}, and counts as untuned"
             )
-        if not task.is_search and row.lr < task.row.lr:
-            form = " with large messages" if row.accumulation > 1 else ""
+        if not task.is_search and search.lr < task.search.lr:
+            form = " with large messages" if search.accumulation > 1 else ""
             setup.announce(
-                f"{row.kind}{form} was unstable, and gets 1/{task.row.lr / row.lr:.0f} "
-                "of its derived learning rate."
+                f"{search.kind}{form} was unstable, and gets "
+                f"1/{task.search.lr / search.lr:.0f} of its derived learning rate."
             )
 
 
@@ -397,14 +404,14 @@ def _choose_for_all(
 ) -> PilotRecord:
     """Choose for each reference, and return the settings that suit all of them."""
     keys, references = resolve.list_for_pilot(study), [x.reference for x in pilots]
-    has_own_rows = gives_own_rows(study, references)
+    has_own_searches = gives_own_searches(study, references)
     if not is_workload(study):  # a command announces a workload's whole pilot
-        _announce_start(pilots, setup, has_own_rows=has_own_rows)
+        _announce_start(pilots, setup, has_own_searches=has_own_searches)
     choices, errors = [], []
     for runs in pilots:
         try:
             with _blaming_problem():
-                if has_own_rows and (chosen := _search_baseline(study, runs, keys)):
+                if has_own_searches and (chosen := _search_baseline(study, runs, keys)):
                     return chosen
                 choices.append(_choose(runs, keys))
         except rules.NoAnswerError as error:  # other values of a sweep may work
@@ -426,16 +433,18 @@ def _choose_for_all(
 
 
 def _announce_start(
-    pilots: Sequence[PilotRuns], setup: PilotSetup, *, has_own_rows: bool
+    pilots: Sequence[PilotRuns], setup: PilotSetup, *, has_own_searches: bool
 ) -> None:
-    estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
+    estimate = (
+        baseline.estimate_seconds if has_own_searches else PilotRuns.estimate_seconds
+    )
     estimates = [estimate(runs) for runs in pilots]
     seconds = None if None in estimates else sum(filter(None, estimates))
     if not pilots[0].is_on_mpi:
         setup.admit(seconds)
     place = "on MPI" if pilots[0].is_on_mpi else "on this CPU"
     length = rules.EXPECTED_SHORT_RUNS * rules.SHORT_FRACTION + rules.EXPECTED_FULL_RUNS
-    if has_own_rows:
+    if has_own_searches:
         length = baseline.EXPECTED_BUDGETS
     duration = f"{len(pilots) * length:.0f} times the gradients of a trial"
     if seconds is not None:
@@ -451,7 +460,7 @@ def _search_baseline(
     if found is None:  # the rules for a shared rate explain why
         return None
     first = found.searches[0]
-    # This cautious rate and budget serve any cell that has no row.
+    # This cautious rate and budget serve any cell that has no search.
     lr = first.lr * (1 - runs.reference.optimizer.momentum) / (1 - first.momentum) / 2
     samples = math.ceil(2 * first.budget * runs.problem.samples)
     warning = found.warning + _describe_label(runs.reference)

@@ -11,11 +11,11 @@ from dsgd_bench.study import durations
 from dsgd_bench.study.pilot import (
     baseline,
     calibration,
-    derived_rows,
-    other_rows,
+    derived_searches,
+    other_searches,
     rules,
-    workload_rows,
     workload_search,
+    workload_table,
 )
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, is_workload, list_references
@@ -46,14 +46,16 @@ def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
         return None if None in estimates else sum(filter(None, estimates))
     study = calibration.with_target_steps(study, setup.results)
     pilots = calibration.prepare_runs(study, setup)
-    has_own_rows = calibration.gives_own_rows(study, list_references(study))
+    has_own_searches = calibration.gives_own_searches(study, list_references(study))
     is_open = bool(resolve.list_for_pilot(study))
-    estimate = baseline.estimate_seconds if has_own_rows else PilotRuns.estimate_seconds
+    estimate = (
+        baseline.estimate_seconds if has_own_searches else PilotRuns.estimate_seconds
+    )
     estimates = [estimate(runs) for runs in pilots if is_open]
-    if has_own_rows:
+    if has_own_searches:
         first = PilotRuns(pilots[0].reference, protocol=pilots[0].protocol)
-        derived = _guess_rows(first) if is_open else []
-        tasks = other_rows.list_tasks(study, first, derived)
+        derived = _guess_searches(first) if is_open else []
+        tasks = other_searches.list_tasks(study, first, derived)
         estimates += [task.estimate_seconds() for task in tasks]
     return None if None in estimates else sum(filter(None, estimates))
 
@@ -69,12 +71,14 @@ def with_seconds(trial: Trial, seconds: float) -> Trial:
     return structs.replace(trial, compute=compute, network=None)
 
 
-def _guess_rows(runs: PilotRuns) -> list[protocols.Search]:
-    """Return the rows that follow if all-reduce's search keeps the study's budget."""
-    searched = [workload_search.guess_first_row(runs)]
+def _guess_searches(runs: PilotRuns) -> list[protocols.Search]:
+    """Return the derived searches, if all-reduce's keeps the study's budget."""
+    searched = [workload_search.guess_first_search(runs)]
     return [
-        derived_rows.derive(row, searched, runs.reference.optimizer, runs.protocol)
-        for row in runs.protocol.read_searches()
+        derived_searches.derive(
+            search, searched, runs.reference.optimizer, runs.protocol
+        )
+        for search in runs.protocol.read_searches()
     ]
 
 
@@ -95,29 +99,32 @@ def forecast(study: Study, setup: PilotSetup) -> Forecast:
         chosen = calibration.add_settings(
             PilotRecord(None, None, samples), study, first
         )
-        if not calibration.gives_own_rows(study, list_references(study)):
+        if not calibration.gives_own_searches(study, list_references(study)):
             planned = [x for runs in pilots for x in _list_shared_runs(runs, keys)]
             return Forecast(planned, chosen)
         planned = _list_first_runs(first)
-        row = workload_search.guess_first_row(first)
-        chosen = structs.replace(chosen, samples=None, searches=(row,))
+        search = workload_search.guess_first_search(first)
+        chosen = structs.replace(chosen, samples=None, searches=(search,))
     if not first.reference.measure.has_target:
         first = first.with_target(chosen.target_loss or 0.0)
 
-    def count_runs(task: workload_rows.RateTask) -> None:
+    def count_runs(task: workload_table.RateTask) -> None:
         rates = TYPICAL_RATES if task.is_search else 1
-        planned.extend(_list_searched(task.trial, task.row, rates))
+        planned.extend(_list_searched(task.trial, task.search, rates))
 
     folder = setup.results / study.name
-    rows = workload_rows.derive_rows(
+    searches = workload_table.derive_searches(
         study, first, chosen.searches[0], folder, count_runs
     )
-    return Forecast(planned, structs.replace(chosen, searches=tuple(rows)))
+    return Forecast(planned, structs.replace(chosen, searches=tuple(searches)))
 
 
 def _list_first_runs(runs: PilotRuns) -> list[Trial]:
     """Return the runs of `workload_search.search_baseline`."""
-    row, untargeted = workload_search.guess_first_row(runs), runs.with_target(None)
+    search, untargeted = (
+        workload_search.guess_first_search(runs),
+        runs.with_target(None),
+    )
     lengths = [runs.target_epochs] * TYPICAL_RATES
     if not workload_search.find_own_rate(runs.reference):
         coarse = workload_search.count_coarse_epochs(runs)
@@ -126,15 +133,15 @@ def _list_first_runs(runs: PilotRuns) -> list[Trial]:
     if not runs.reference.measure.has_target:
         lengths += [runs.budget_epochs] * workload_search.TARGET_SEEDS
         runs = runs.with_target(0.0)
-    planned = [untargeted.build_baseline(row.accumulation, x) for x in lengths]
-    trial = runs.build_baseline(row.accumulation)
-    return planned + _list_searched(trial, row, TYPICAL_RATES)
+    planned = [untargeted.build_baseline(search.accumulation, x) for x in lengths]
+    trial = runs.build_baseline(search.accumulation)
+    return planned + _list_searched(trial, search, TYPICAL_RATES)
 
 
-def _list_searched(trial: Trial, row: protocols.Search, rates: int) -> list[Trial]:
+def _list_searched(trial: Trial, search: protocols.Search, rates: int) -> list[Trial]:
     """Return the runs of a search, of which the first alone gets the whole budget."""
-    short = min(row.budget, HOLD_FACTOR * row.epochs)
-    first = row.budget * (durations.STOPPED_BUDGET if trial.network else 1)
+    short = min(search.budget, HOLD_FACTOR * search.epochs)
+    first = search.budget * (durations.STOPPED_BUDGET if trial.network else 1)
     lengths = [first] + [short] * (rates - 1)
     return [structs.replace(trial, budget=BudgetSpec(epochs=x)) for x in lengths]
 

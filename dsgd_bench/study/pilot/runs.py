@@ -49,7 +49,7 @@ SHORT_INTERVALS, FULL_INTERVALS = 3, 25
 NOMINAL_SECONDS = 0.001
 """Emulated time of a gradient, which has no effect on the losses."""
 
-ROW_SECONDS = 0.004
+GRADIENT_SECONDS = 0.004
 """The same for other algorithms, as in the shipped searches."""
 
 CURVE_INTERVALS = 5
@@ -215,29 +215,31 @@ class PilotRuns:
         ranks = self._count_ranks(batches)
         return self._build_search_trial(ranks, batches // ranks, epochs)
 
-    def build_row(
-        self, row: Search, algorithm: AlgorithmSpec, cell: Trial | None = None
+    def build_from_search(
+        self, search: Search, algorithm: AlgorithmSpec, cell: Trial | None = None
     ) -> Trial:
-        """Return the trial of a row; a simulation has links with its transfer ratio.
+        """Return the trial of a search; a simulation has links with its transfer ratio.
 
         On MPI, it has the emulated gradient time of the study's trial `cell`, if any.
         """
-        trial = self._build_search_trial(row.ranks, row.accumulation, row.budget)
+        trial = self._build_search_trial(
+            search.ranks, search.accumulation, search.budget
+        )
         trial = structs.replace(trial, algorithm=algorithm)
         if self.store:
             sources = loader.sources_used_by(trial.flat().values())
             facts = evaluate_plugin_facts(trial)
             trial = structs.replace(trial, sources=sources, plugin_facts=facts)
-        merged = row.accumulation / trial.compute.accumulation
+        merged = search.accumulation / trial.compute.accumulation
         if self.is_on_mpi and cell and cell.compute.mode == "emulated":
             seconds = merged * cell.compute.seconds
             compute = structs.replace(trial.compute, mode="emulated", seconds=seconds)
             return structs.replace(trial, compute=compute)
         if self.is_on_mpi:
             return trial
-        seconds = ROW_SECONDS * row.accumulation / trial.compute.accumulation
-        network = networks.resolve_network("ethernet-10", row.ranks)
-        transfer_seconds = (row.transfer_ratio or SMALL_RATIO) * ROW_SECONDS
+        seconds = GRADIENT_SECONDS * search.accumulation / trial.compute.accumulation
+        network = networks.resolve_network("ethernet-10", search.ranks)
+        transfer_seconds = (search.transfer_ratio or SMALL_RATIO) * GRADIENT_SECONDS
         nbytes = round(transfer_seconds * network.inter_node.bandwidth / 8)
         return structs.replace(
             trial,
@@ -253,7 +255,7 @@ class PilotRuns:
         result: GridResult,
         budget: float,
     ) -> Search:
-        """Return the row for the result of a search."""
+        """Return the result of a search in the form in which it is stored."""
         best, outcomes = result.best, result.outcomes
         epochs = [curve.epochs[-1] for outcome in outcomes for curve in outcome.curves]
         samples = sum(epochs) * self.problem.samples

@@ -16,7 +16,7 @@ from dsgd_bench.config.cells import resolve
 from dsgd_bench.config.cells.protocols import Search
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import BudgetSpec, Trial
-from dsgd_bench.study.pilot import baseline, derived_rows, rules
+from dsgd_bench.study.pilot import baseline, derived_searches, rules
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.study.stacked.curves import Curve
@@ -39,7 +39,9 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline |
     """
     reference, budget = runs.reference, runs.budget_epochs
     batches = reference.ranks * reference.compute.accumulation
-    momentum = derived_rows.find_momentum(batches, reference.optimizer, runs.protocol)
+    momentum = derived_searches.find_momentum(
+        batches, reference.optimizer, runs.protocol
+    )
     lr = _minimize_loss(runs, batches, momentum)
     target, warning = None, ""
     if not reference.measure.has_target:
@@ -58,22 +60,22 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline |
         target = baseline.choose_target(curves, interval)
         warning = rules.doubt_task(full, runs.compute_guess_loss())
         runs = runs.with_target(target)
-    start = structs.replace(guess_first_row(runs), lr=lr)
-    first = search_row(runs, start, runs.build_baseline(batches), grows=not has_budget)
+    start = structs.replace(guess_first_search(runs), lr=lr)
+    first = run_search(runs, start, runs.build_baseline(batches), grows=not has_budget)
     if not first.has_reached_target:
         return None
     return baseline.Baseline(target, [first], warning)
 
 
-def guess_first_row(runs: PilotRuns) -> Search:
-    """Return all-reduce's row on the reference size, before its search."""
+def guess_first_search(runs: PilotRuns) -> Search:
+    """Return all-reduce's search on the reference size, with provisional settings."""
     batches = runs.reference.ranks * runs.reference.compute.accumulation
     optimizer = runs.reference.optimizer
     return structs.replace(
-        derived_rows.find_shipped_baseline(batches, runs.protocol),
+        derived_searches.find_shipped_baseline(batches, runs.protocol),
         ranks=1,
         accumulation=batches,
-        momentum=derived_rows.find_momentum(batches, optimizer, runs.protocol),
+        momentum=derived_searches.find_momentum(batches, optimizer, runs.protocol),
         budget=runs.budget_epochs,
         epochs=runs.target_epochs,
         protocol="",
@@ -145,44 +147,49 @@ def climb(score: Callable[[float], float], start: float) -> dict[float, float]:
     return {find_rate(power): value for power, value in scores.items()}
 
 
-def search_row(runs: PilotRuns, row: Search, trial: Trial, *, grows: bool) -> Search:
-    """Return a row with its best rate; if it `grows`, a miss doubles the budget."""
+def run_search(runs: PilotRuns, search: Search, trial: Trial, *, grows: bool) -> Search:
+    """Return a search with its best rate; if it `grows`, a miss doubles the budget."""
     outcomes: dict[float, Outcome] = {}
 
     def score(budget: float, lr: float) -> float:
         best = min((outcome.median for outcome in outcomes.values()), default=math.inf)
-        curve = _train(runs, trial, row, lr, budget, HOLD_FACTOR * best)
-        outcomes[lr] = Outcome(lr, row.momentum, [curve])
+        curve = _train(runs, trial, search, lr, budget, HOLD_FACTOR * best)
+        outcomes[lr] = Outcome(lr, search.momentum, [curve])
         return outcomes[lr].score
 
-    lr = row.lr
+    lr = search.lr
     for factor in rules.BUDGET_FACTORS if grows else [1]:
         outcomes.clear()
-        scores = climb(partial(score, factor * row.budget), lr)
+        scores = climb(partial(score, factor * search.budget), lr)
         lr = min(x for x in scores if scores[x] <= min(scores.values()) + TIE)
         if outcomes[lr].median < math.inf:
             break
     return _summarize(
-        runs, row, outcomes[lr], [*outcomes.values()], factor * row.budget
+        runs, search, outcomes[lr], [*outcomes.values()], factor * search.budget
     )
 
 
-def check_row(runs: PilotRuns, row: Search, trial: Trial) -> Search:
-    """Return a row whose rate is halved until its run does not fail."""
+def check_search(runs: PilotRuns, search: Search, trial: Trial) -> Search:
+    """Return a search whose rate is halved until its run does not fail."""
     outcomes = []
     for count in range(1 + HALVINGS):
-        lr = float(f"{row.lr / 2**count:.3g}")
-        curve = _train(runs, trial, row, lr, row.budget, math.inf)
-        outcomes.append(Outcome(lr, row.momentum, [curve]))
+        lr = float(f"{search.lr / 2**count:.3g}")
+        curve = _train(runs, trial, search, lr, search.budget, math.inf)
+        outcomes.append(Outcome(lr, search.momentum, [curve]))
         is_worse = count and outcomes[-1].score > outcomes[-2].score
         if curve.crossing < math.inf or is_worse:
             break
     best = min(reversed(outcomes), key=lambda outcome: outcome.score)
-    return _summarize(runs, row, best, outcomes, row.budget)
+    return _summarize(runs, search, best, outcomes, search.budget)
 
 
 def _train(
-    runs: PilotRuns, trial: Trial, row: Search, lr: float, budget: float, limit: float
+    runs: PilotRuns,
+    trial: Trial,
+    search: Search,
+    lr: float,
+    budget: float,
+    limit: float,
 ) -> Curve:
     """Train with the schedule for `budget` epochs, but for at most `limit`."""
     schedule = trial.optimizer.schedule
@@ -197,20 +204,22 @@ def _train(
         optimizer=structs.replace(trial.optimizer, schedule=schedule),
         measure=structs.replace(trial.measure, stop_at_target=bool(trial.network)),
     )
-    settings = RunSettings(lr, row.momentum, FIRST_SEARCH_SEED)
+    settings = RunSettings(lr, search.momentum, FIRST_SEARCH_SEED)
     return runs.train_stored(trial, [settings])[0]
 
 
 def _summarize(
-    runs: PilotRuns, row: Search, best: Outcome, tried: list[Outcome], budget: float
+    runs: PilotRuns, search: Search, best: Outcome, tried: list[Outcome], budget: float
 ) -> Search:
-    """Return the row of a search; that of a rival's miss gets twice the budget."""
+    """Return the finished search; a rival's miss gets twice the budget."""
     if best.median < math.inf:
         budget = max(budget, best.budget)
-    elif row.kind != BASELINE:
+    elif search.kind != BASELINE:
         budget *= 2
     result = GridResult(best, tried, at_edge=False)
-    found = runs.summarize(row.kind, row.ranks, row.accumulation, result, budget)
+    found = runs.summarize(
+        search.kind, search.ranks, search.accumulation, result, budget
+    )
     return structs.replace(
-        found, transfer_ratio=row.transfer_ratio, protocol=row.protocol
+        found, transfer_ratio=search.transfer_ratio, protocol=search.protocol
     )

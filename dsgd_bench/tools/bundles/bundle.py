@@ -140,7 +140,7 @@ def create_bundle(
         root = Path(scratch).absolute()
         staging = StagingFolder(root / RESULTS, policy)
         staging.add(original.studies)
-        former = any(former_names.are_in(each.rows) for each in original.studies)
+        former = any(former_names.are_in(each.runs) for each in original.studies)
         with _published_report(root, former=former) as report:
             if not (written := report.write(REPORT)).complete:
                 raise TraceError(written.remarks[-1])

@@ -82,9 +82,9 @@ def has_new_method(location: str, studies: Sequence[StudyReport]) -> bool:
 
     A missed target now counts as an infinite time in medians.
     """
-    legacy = [row for study in studies for row in study.rows if row.target.legacy]
+    legacy = [run for study in studies for run in study.runs if run.target.legacy]
     if not legacy or _SINGLE_RUN.search(location):
         return False
     return bool(_WITH_MISSES.search(location)) and not all(
-        row.reached for row in legacy
+        run.reached for run in legacy
     )

@@ -117,7 +117,7 @@ the run can still be matched with runs in a results folder."""
 
 
 def add_runs(
-    path: Path, runs: RunSet, policy: PublishingPolicy = DEFAULT_POLICY
+    path: Path, run_set: RunSet, policy: PublishingPolicy = DEFAULT_POLICY
 ) -> int:
     """Add the runs of results folders to an archive; return how many are new.
 
@@ -129,7 +129,7 @@ def add_runs(
     TraceError
         If the file is not a supported archive, or cannot be written.
     """
-    records = list(_records(runs, policy))
+    records = list(_records(run_set, policy))
     with _open_database(path, "rwc") as connection:
         connection.execute("BEGIN IMMEDIATE")  # only one process may create the table
         if _is_empty(connection):
@@ -249,9 +249,9 @@ def split_selectors(text: str) -> tuple[Path, list[str]]:
     return Path(text), []
 
 
-def commit_hash(row: RunMetrics) -> str:
+def commit_hash(run: RunMetrics) -> str:
     """Return the dsgd_bench commit that produced a run, or ``""`` if unknown."""
-    return flatten_provenance(row.provenance).get("commit.hash", "")
+    return flatten_provenance(run.provenance).get("commit.hash", "")
 
 
 def _matches_prefix(values: Sequence[str], selector: str) -> bool:
@@ -259,11 +259,11 @@ def _matches_prefix(values: Sequence[str], selector: str) -> bool:
     return date.startswith(selector) or commit.startswith(selector)
 
 
-def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
+def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
     """Yield the database record of each run."""
     read_record = cache(benchmark_record.read)
-    for row in runs.rows:
-        folder = runs.traces[row.trial.id].parent
+    for run in run_set.runs:
+        folder = run_set.traces[run.trial.id].parent
         trial = trials.read_trial(TrialFolder(folder))
         if trial is None:
             continue  # deleted since the results were read
@@ -272,54 +272,54 @@ def _records(runs: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]
         )
         settings = policy.trial(json.loads(described.to_json()))
         published = Trial.from_json(json.dumps(settings))
-        provenance = policy.provenance_facts(flatten_provenance(row.provenance))
-        labels = row.trial
+        provenance = policy.provenance_facts(flatten_provenance(run.provenance))
+        labels = run.trial
         if identity.trial_id(published) != identity.trial_id(trial):
-            provenance[ORIGINAL_CONFIG_KEY] = row.trial.config_id
-            labels = trial_info(published, row.trial.study)
+            provenance[ORIGINAL_CONFIG_KEY] = run.trial.config_id
+            labels = trial_info(published, run.trial.study)
         machine = {
-            key: policy.machine_setting(key, text) for key, text in row.machine.items()
+            key: policy.machine_setting(key, text) for key, text in run.machine.items()
         }
         omitted = []
-        for other, text in runs.omitted.get(row.trial.id, ()):
+        for other, text in run_set.omitted.get(run.trial.id, ()):
             reason = OmissionReason.read(text)
             if not other.repeat and reason.cause != PILOT_CAUSE:
                 stored = reason.reword(policy.text(str(reason))).serialize()
                 omitted.append((policy.trial(json.loads(other.to_json())), stored))
         record = {
-            "id": row.trial.id,
-            "began": start_time(row),
-            "host": flatten_provenance(row.provenance).get("host.name", ""),
-            "revision": commit_hash(row),
-            "study": row.trial.study,
+            "id": run.trial.id,
+            "began": start_time(run),
+            "host": flatten_provenance(run.provenance).get("host.name", ""),
+            "revision": commit_hash(run),
+            "study": run.trial.study,
             "algorithm": labels.label,
-            "ranks": row.trial.ranks,
+            "ranks": run.trial.ranks,
             "slowdown": labels.slowdown,
-            "fabric": row.fabric,
-            "links": row.trial.factors.get("links", ""),
-            "status": row.status,
-            "time_to_target": row.target.seconds,
-            "time_per_epoch": row.times.per_epoch,
-            "ended": next((at for at, _ in row.quality.curve[-1:]), None),
-            "loss": row.quality.loss,
-            "accuracy": row.quality.accuracy,
+            "fabric": run.fabric,
+            "links": run.trial.factors.get("links", ""),
+            "status": run.status,
+            "time_to_target": run.target.seconds,
+            "time_per_epoch": run.times.per_epoch,
+            "ended": next((at for at, _ in run.quality.curve[-1:]), None),
+            "loss": run.quality.loss,
+            "accuracy": run.quality.accuracy,
             "trial": published.to_json(),
             "provenance": json.dumps(provenance),
             "machine": json.dumps(machine),
-            **_target_columns(row),
-            **measurement_columns.to_columns(row, policy),
+            **_target_columns(run),
+            **measurement_columns.to_columns(run, policy),
             "omitted": json.dumps(omitted),
         }
         yield {name: _finite_or_null(value) for name, value in record.items()}
 
 
-def _target_columns(row: RunMetrics) -> dict[str, Any]:
+def _target_columns(run: RunMetrics) -> dict[str, Any]:
     return {
-        "target_definition": legacy_runs.target_definition(row) or "",
-        "target_rule": row.target.rule or "",
-        "target_gap": row.target.grid_resolution,
-        "free_average_time": row.target.free_average,
-        "final_all_reduce": row.target.all_reduce,
+        "target_definition": legacy_runs.target_definition(run) or "",
+        "target_rule": run.target.rule or "",
+        "target_gap": run.target.grid_resolution,
+        "free_average_time": run.target.free_average,
+        "final_all_reduce": run.target.all_reduce,
     }
 
 

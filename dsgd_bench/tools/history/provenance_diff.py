@@ -115,8 +115,8 @@ def describe_closest_configs(
 
 
 def _settings_of(group: RunGroup) -> frozenset[tuple[str, object]]:
-    row = group.first
-    return frozenset({**row.trial.factors, "": row.fabric}.items())
+    run = group.first
+    return frozenset({**run.trial.factors, "": run.fabric}.items())
 
 
 def _format_setting(value: object) -> str:
@@ -131,14 +131,14 @@ def _provenance_differences(
     Rank counts are compared separately, because more ranks may need more hosts. An
     earlier run goes by the ranks of the later runs that it is compared with.
     """
-    ranks = {config_key(row): row.trial.ranks for row in after}
+    ranks = {config_key(run): run.trial.ranks for run in after}
     by_rank_count: dict[tuple[str, int], ValueSets] = defaultdict(
         lambda: (set(), set())
     )
-    for side, rows in enumerate((before, after)):
-        for row in rows:
-            size = ranks.get(config_key(row), row.trial.ranks)
-            for name, value in flatten_provenance(row.provenance).items():
+    for side, runs in enumerate((before, after)):
+        for run in runs:
+            size = ranks.get(config_key(run), run.trial.ranks)
+            for name, value in flatten_provenance(run.provenance).items():
                 by_rank_count[name, size][side].add(" ".join(value.split()))
     merged: dict[str, ValueSets] = defaultdict(lambda: (set(), set()))
     for (name, _), sides in by_rank_count.items():
@@ -153,12 +153,12 @@ def _placement_differences(
     before: Sequence[RunMetrics], after: Sequence[RunMetrics]
 ) -> dict[str, ValueSets]:
     old, new = (
-        {f"{x.trial.ranks / x.trial.nodes:.4g}" for x in rows if x.trial.nodes}
-        for rows in (before, after)
+        {f"{x.trial.ranks / x.trial.nodes:.4g}" for x in runs if x.trial.nodes}
+        for runs in (before, after)
     )
     differences = {"ranks per node": (old, new)} if old and new and old != new else {}
     old, new = (
-        {str(x.trial.nodes) for x in rows if x.trial.nodes} for rows in (before, after)
+        {str(x.trial.nodes) for x in runs if x.trial.nodes} for runs in (before, after)
     )
     if old and new and old.isdisjoint(new):
         differences["nodes"] = old, new
@@ -169,7 +169,7 @@ def _link_differences(
     before: Sequence[RunMetrics], after: Sequence[RunMetrics]
 ) -> dict[str, ValueSets]:
     """Return the median and the slowest measured link, if they differ clearly."""
-    old, new = (list(measure_links(rows).values()) for rows in (before, after))
+    old, new = (list(measure_links(runs).values()) for runs in (before, after))
     summaries: dict[str, Callable[[list[float]], float]] = {
         "link rate per rank": median_high,
         "slowest link": min,
@@ -187,8 +187,8 @@ def _variable_differences(
 ) -> dict[str, ValueSets]:
     """Return the tuning variables that differ, if both sides have recorded theirs."""
     sides = [
-        [each for each in map(tuning_variables, rows) if each is not None]
-        for rows in (before, after)
+        [each for each in map(tuning_variables, runs) if each is not None]
+        for runs in (before, after)
     ]
     differences = {}
     for name in sorted({name for side in sides for each in side for name in each}):
@@ -203,7 +203,7 @@ def _machine_differences(
     before: Sequence[RunMetrics], after: Sequence[RunMetrics]
 ) -> dict[str, ValueSets]:
     """Return the machine file settings that differ between any of the runs."""
-    before_count = sum(bool(row.machine) for row in before)
+    before_count = sum(bool(run.machine) for run in before)
     comparable = {
         key: _comparable_settings(key, values)
         for key, values in machine_settings([*before, *after]).items()
@@ -222,8 +222,8 @@ def _input_differences(
     differences = {}
     for key in INPUT_KEYS:
         old, new = (
-            {str(row.trial.factors[key]) for row in rows if key in row.trial.factors}
-            for rows in (before, after)
+            {str(run.trial.factors[key]) for run in runs if key in run.trial.factors}
+            for runs in (before, after)
         )
         if old != new:
             differences[f"hash of {key}"] = old, new
@@ -251,7 +251,7 @@ def _comparable_settings(key: str, values: list[str]) -> list[str]:
     ]
 
 
-def _time_range(rows: Sequence[RunMetrics]) -> str:
+def _time_range(runs: Sequence[RunMetrics]) -> str:
     """Return the range of start times: "2026-12-23T18:28 to 2026-12-23T18:30"."""
-    times = sorted({start_time(row)[:TIMESTAMP_LENGTH] for row in rows} - {""})
+    times = sorted({start_time(run)[:TIMESTAMP_LENGTH] for run in runs} - {""})
     return " to ".join(dict.fromkeys((times[0], times[-1]))) if times else MISSING

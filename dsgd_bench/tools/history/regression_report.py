@@ -76,7 +76,9 @@ class RunComparison:
         for method in METHODS:
             before, after = method.align(before, after)
         mixed = _mixed_configs(before, after)
-        earlier, later = (_comparable(runs.rows, mixed) for runs in (before, after))
+        earlier, later = (
+            _comparable(run_set.runs, mixed) for run_set in (before, after)
+        )
         changes = [
             change
             for method in METHODS
@@ -144,8 +146,8 @@ class RunComparison:
                 width = min(limit, renderers.MAX_TEXT_COLUMNS)
                 table = renderers.render_wrapped(section.table, width)
                 parts += [printable(f"{section.title}:"), table, ""]
-        old = [row for change in self.changes for row in change.before.rows]
-        new = [row for change in self.changes for row in change.after.rows]
+        old = [run for change in self.changes for run in change.before.runs]
+        new = [run for change in self.changes for run in change.after.runs]
         settings = {
             name: sides
             for method, changes in self._by_method.items()
@@ -164,13 +166,13 @@ class RunComparison:
                 renderers.wrap_paragraph(corrections.NOT_COMPARABLE_NOTE, limit)
             )
         for side in self.before, self.after:
-            for text in list_faults(side.rows):
+            for text in list_faults(side.runs):
                 parts.append(renderers.wrap_paragraph(f"In {side.name}: {text}", limit))
         return "\n".join([*parts, *map(printable, self._messages())])
 
     def _messages(self) -> Iterator[str]:
         groups = [g for change in self.changes for g in (change.before, change.after)]
-        if any(legacy_runs.has_legacy(group.rows) for group in groups):
+        if any(legacy_runs.has_legacy(group.runs) for group in groups):
             yield f"Warning: some runs use {warnings.LEGACY_CAUSE}."
             mixed = _mixed_configs(self.before, self.after)
             if affected := [
@@ -181,7 +183,7 @@ class RunComparison:
                     f"is compared for: {self._list_configs(affected)}."
                 )
             yield warnings.LEGACY_REMEDY
-        yield from sweep_versions.list_mixtures([*self.before.rows, *self.after.rows])
+        yield from sweep_versions.list_mixtures([*self.before.runs, *self.after.runs])
         yield from self._exclusion_messages(
             self.before, [x.before for x in self.changes], self.after
         )
@@ -197,26 +199,28 @@ class RunComparison:
             yield f"Significantly slower by more than {percent:g} %: {names}."
 
     def _exclusion_messages(
-        self, runs: RunSet, paired: Sequence[RunGroup], other: RunSet
+        self, run_set: RunSet, paired: Sequence[RunGroup], other: RunSet
     ) -> Iterator[str]:
         """Yield messages about the runs that are excluded from the comparison."""
-        groups = group_by_config(runs.rows)
-        matched = {*map(config_key, other.rows), *(config_key(x.first) for x in paired)}
+        groups = group_by_config(run_set.runs)
+        matched = {*map(config_key, other.runs), *(config_key(x.first) for x in paired)}
         unmatched = [
             group
             for method in METHODS
-            for group in _select(method, runs.rows)
+            for group in _select(method, run_set.runs)
             if config_key(group.first) not in matched
         ]
         if unmatched:
-            yield f"Only in {runs.name}: {self._list_configs(unmatched)}."
-        superseded = len(runs.rows) - sum(len(group.rows) for group in groups.values())
+            yield f"Only in {run_set.name}: {self._list_configs(unmatched)}."
+        superseded = len(run_set.runs) - sum(
+            len(group.runs) for group in groups.values()
+        )
         if superseded:
             yield (
-                f"Excluded from {runs.name}: {pluralize(superseded, 'earlier run')} of "
-                "trials that were run again."
+                f"Excluded from {run_set.name}: {pluralize(superseded, 'earlier run')} "
+                "of trials that were run again."
             )
-        yield from runs.exclusion_messages()
+        yield from run_set.exclusion_messages()
 
     @cached_property
     def _by_method(self) -> dict[TimeMethod, list[TimeChange]]:
@@ -240,13 +244,13 @@ class RunComparison:
     @cached_property
     def _names(self) -> dict[ConfigKey, list[str]]:
         """The name of each configuration, followed by its former name if any."""
-        groups = group_by_config(self.before.rows) | group_by_config(self.after.rows)
-        rows = {name: group.first for name, group in groups.items()}
-        both = fom.with_both_names(list(rows.values()))
+        groups = group_by_config(self.before.runs) | group_by_config(self.after.runs)
+        runs = {name: group.first for name, group in groups.items()}
+        both = fom.with_both_names(list(runs.values()))
         names = [fom.trial_names(each, seeds=False) for each in both]
         return {
-            key: list(dict.fromkeys(n[row.trial.study, row.trial.id] for n in names))
-            for key, row in rows.items()
+            key: list(dict.fromkeys(n[run.trial.study, run.trial.id] for n in names))
+            for key, run in runs.items()
         }
 
 
@@ -265,7 +269,7 @@ def list_faults(runs: Sequence[RunMetrics]) -> list[str]:
             setup = frozenset(
                 x for x in settings.items() if x[0].startswith(SETUP_KEYS)
             )
-            by_benchmark[run.trial.study, run.fabric, setup] += group.rows
+            by_benchmark[run.trial.study, run.fabric, setup] += group.runs
     sentences = []
     for own in by_benchmark.values():
         diagnoses = {size: diagnose(x) for size, x in group_by_size(own).items()}
@@ -282,37 +286,41 @@ def _format_section(study: str, section: TableSection, width: int) -> list[str]:
 
 def _mixed_configs(before: RunSet, after: RunSet) -> set[ConfigKey]:
     """Return common configurations that mix legacy and current times to target."""
-    earlier, later = group_by_config(before.rows), group_by_config(after.rows)
+    earlier, later = group_by_config(before.runs), group_by_config(after.runs)
     return {
         name
         for name in earlier.keys() & later.keys()
-        if legacy_runs.is_mixed(earlier[name].rows + later[name].rows)
+        if legacy_runs.is_mixed(earlier[name].runs + later[name].runs)
     }
 
 
-def _comparable(rows: Sequence[RunMetrics], mixed: set[ConfigKey]) -> list[RunMetrics]:
+def _comparable(runs: Sequence[RunMetrics], mixed: set[ConfigKey]) -> list[RunMetrics]:
     """Return the runs, clearing the time to target of configurations in `mixed`."""
     return [
-        replace(row, target=replace(row.target, seconds=None))
-        if config_key(row) in mixed
-        else row
-        for row in rows
+        replace(run, target=replace(run.target, seconds=None))
+        if config_key(run) in mixed
+        else run
+        for run in runs
     ]
 
 
 def _no_overlap_message(before: RunSet, after: RunSet) -> str:
     """Return the error message for two sets of runs that cannot be compared."""
-    for runs in (before, after):
-        if not runs.rows:
-            return f"{runs.name} has no valid finished run: there is nothing to compare"
-    old, new = (set(map(sweep_versions.read_version, x.rows)) for x in (before, after))
+    for run_set in (before, after):
+        if not run_set.runs:
+            return (
+                f"{run_set.name} has no valid finished run: there is nothing to compare"
+            )
+    old, new = (set(map(sweep_versions.read_version, x.runs)) for x in (before, after))
     if old.isdisjoint(new):
-        mixture = sweep_versions.describe_mixture([*before.rows, *after.rows])
+        mixture = sweep_versions.describe_mixture([*before.runs, *after.runs])
         return (
             f"{before.name} and {after.name} have no configuration in common, because "
             f"{mixture}: measure a new baseline"
         )
-    groups = [list(group_by_config(runs.rows).values()) for runs in (before, after)]
+    groups = [
+        list(group_by_config(run_set.runs).values()) for run_set in (before, after)
+    ]
     return (
         f"{before.name} and {after.name} have no configuration in common: in the most "
         f"similar pair, {provenance_diff.describe_closest_configs(*groups)}"

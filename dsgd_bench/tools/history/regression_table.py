@@ -100,7 +100,7 @@ def format_verdict(row: ChangeRow) -> str:
 def _unit(row: ChangeRow) -> str:
     if not row.change.to_target:
         return "s per epoch"
-    return legacy_runs.mark_if_legacy("s to target", row.change.after.rows)
+    return legacy_runs.mark_if_legacy("s to target", row.change.after.runs)
 
 
 def _format_time(change: TimeChange, group: RunGroup) -> str:
@@ -109,9 +109,9 @@ def _format_time(change: TimeChange, group: RunGroup) -> str:
     text = format_number(time.value if time else None)
     if time is not None and time.bound is not None:
         text = format_estimate(time)
-    if not change.to_target or group.reached == len(group.rows):
+    if not change.to_target or group.reached == len(group.runs):
         return text
-    return f"{text} ({group.reached}/{len(group.rows)})"
+    return f"{text} ({group.reached}/{len(group.runs)})"
 
 
 def format_ratio(row: ChangeRow) -> str:

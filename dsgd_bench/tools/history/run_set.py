@@ -32,7 +32,7 @@ class RunSet:
     ----------
     name : str
         The source, as the user specified it.
-    rows : tuple of RunMetrics
+    runs : tuple of RunMetrics
         Finished runs that pass verification, and those whose markers show damage. These
         have no figure, but void the other repeats of their configuration.
     failed, invalid, unfinished : int
@@ -48,7 +48,7 @@ class RunSet:
     """
 
     name: str
-    rows: tuple[RunMetrics, ...]
+    runs: tuple[RunMetrics, ...]
     failed: int = 0
     invalid: int = 0
     unfinished: int = 0
@@ -64,10 +64,10 @@ class RunSet:
         ConfigError
             If they apply to none of the runs.
         """
-        check_applicable(settings, self.rows)
+        check_applicable(settings, self.runs)
         if not settings:
             return self
-        return replace(self, rows=tuple(with_critical_batch(self.rows, settings)))
+        return replace(self, runs=tuple(with_critical_batch(self.runs, settings)))
 
     def exclusion_messages(self) -> Iterator[str]:
         """Yield one message per reason for excluding trials, with their count."""
@@ -92,7 +92,7 @@ def read_runs(folder: Path) -> RunSet:
     TraceError
         If there is no finished or failed trial, or a run is from a user's own loop.
     """
-    rows: list[RunMetrics] = []
+    runs: list[RunMetrics] = []
     states: list[TrialOutcome] = []
     traces: dict[str, Path] = {}
     omitted: dict[str, Omissions] = {}
@@ -106,18 +106,18 @@ def read_runs(folder: Path) -> RunSet:
                 "their runs side by side"
             )
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
-        completed = [row for row in study.rows if row.status != "crashed"]
-        rows += [
-            row.at_first_crossing()
-            for row in completed
-            if row.trial.id in valid or (row.marked and row.marked.status == DAMAGED)
+        completed = [run for run in study.runs if run.status != "crashed"]
+        runs += [
+            run.at_first_crossing()
+            for run in completed
+            if run.trial.id in valid or (run.marked and run.marked.status == DAMAGED)
         ]
-        passed += sum(row.trial.id in valid for row in completed)
+        passed += sum(run.trial.id in valid for run in completed)
         states += study.states.values()
         states += [TrialOutcome.MISSING] * len(study.missing)
         traces |= study.traces
-        crashed += [row for row in study.rows if row.status == "crashed"]
-        trials = (row.trial for row in sorted(completed, key=start_time))
+        crashed += [run for run in study.runs if run.status == "crashed"]
+        trials = (run.trial for run in sorted(completed, key=start_time))
         for ranks, latest in {x.ranks: x.id for x in trials if x.id in valid}.items():
             omitted[latest] = [x for x in study.omitted if x[0].mpi_ranks == ranks]
     failed, finished = (
@@ -128,7 +128,7 @@ def read_runs(folder: Path) -> RunSet:
     unfinished = states.count(TrialOutcome.MISSING) + states.count(TrialOutcome.STOPPED)
     return RunSet(
         str(folder),
-        tuple(rows),
+        tuple(runs),
         failed,
         invalid,
         unfinished,

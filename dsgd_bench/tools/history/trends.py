@@ -60,7 +60,7 @@ class HistoryEntry:
     @property
     def started(self) -> str:
         """The start time of the earliest run."""
-        return min(map(start_time, self.group.rows))
+        return min(map(start_time, self.group.runs))
 
     @property
     def is_significant(self) -> bool:
@@ -80,12 +80,14 @@ class ConfigHistory:
     entries: tuple[HistoryEntry, ...]
 
 
-def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHistory]:
+def select_histories(
+    run_set: RunSet, filters: Sequence[str] = ()
+) -> list[ConfigHistory]:
     """Return the histories of the configurations that match all filters, by name.
 
     Parameters
     ----------
-    runs : RunSet
+    run_set : RunSet
         The runs of an archive.
     filters : sequence of str
         Filters: name components such as ``"adpsgd"``, or settings such as
@@ -96,11 +98,11 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
     ConfigError
         If no configuration matches.
     """
-    rows_by_config: dict[ConfigKey, list[RunMetrics]] = {}
-    rows = sorted(with_critical_batch(runs.rows), key=start_time)
-    for row in rows:
-        rows_by_config.setdefault(config_key(row), []).append(row)
-    named = dict(_name_configs(list(rows_by_config.values())))
+    runs_by_config: dict[ConfigKey, list[RunMetrics]] = {}
+    runs = sorted(with_critical_batch(run_set.runs), key=start_time)
+    for run in runs:
+        runs_by_config.setdefault(config_key(run), []).append(run)
+    named = dict(_name_configs(list(runs_by_config.values())))
     required = {part for text in filters for part in text.split(",") if part}
     required = {part for part in required if not part.startswith("seed=")}
     selected = [
@@ -110,7 +112,7 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
     ]
     if not selected:
         raise ConfigError(
-            f"{runs.name} has no configuration that matches "
+            f"{run_set.name} has no configuration that matches "
             f"{' and '.join(sorted(required))}: give parts of a name such as "
             f"{min(named)}"
         )
@@ -118,7 +120,7 @@ def select_histories(runs: RunSet, filters: Sequence[str] = ()) -> list[ConfigHi
         _identify(new): old
         for method in METHODS
         for old, new in method.find_successions(
-            [x for x in rows if method_of(x) is method]
+            [x for x in runs if method_of(x) is method]
         )
     }
     return [_build_history(name, named[name], predecessors) for name in selected]
@@ -133,19 +135,19 @@ def _name_configs(
 ) -> Iterator[tuple[str, Sequence[RunMetrics]]]:
     """Yield each configuration's name, which is unique in its study, and its runs."""
     studies: dict[str, list[Sequence[RunMetrics]]] = {}
-    for rows in configs:
-        studies.setdefault(rows[-1].trial.study, []).append(rows)
+    for runs in configs:
+        studies.setdefault(runs[-1].trial.study, []).append(runs)
     for study, study_configs in studies.items():
-        names = fom.trial_names([rows[-1] for rows in study_configs], seeds=False)
+        names = fom.trial_names([runs[-1] for runs in study_configs], seeds=False)
         prefix = f"study={token(study)}," if len(studies) > 1 else ""
-        for rows in study_configs:
-            yield prefix + names[study, rows[-1].trial.id], rows
+        for runs in study_configs:
+            yield prefix + names[study, runs[-1].trial.id], runs
 
 
-def _matching_filters(name: str, row: RunMetrics) -> set[str]:
+def _matching_filters(name: str, run: RunMetrics) -> set[str]:
     """Return the filters that match a configuration: name components and settings."""
-    former = former_names.respell(row, former=True)
-    settings = [*row.trial.factors.items(), *former.trial.factors.items()]
+    former = former_names.respell(run, former=True)
+    settings = [*run.trial.factors.items(), *former.trial.factors.items()]
     (former_name,) = fom.trial_names([former], seeds=False).values()
     return {
         *f"{name},{former_name}".split(","),
@@ -153,7 +155,7 @@ def _matching_filters(name: str, row: RunMetrics) -> set[str]:
     }
 
 
-def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
+def split_measurements(runs: Iterable[RunMetrics]) -> list[RunGroup]:
     """Split a configuration's chronologically ordered runs into measurements.
 
     A new measurement begins when the commit, the revision or the definition of time to
@@ -161,29 +163,29 @@ def split_measurements(rows: Iterable[RunMetrics]) -> list[RunGroup]:
     """
     measurements: list[dict[tuple[int, int], RunMetrics]] = []
     last_version = None
-    for row in rows:
-        version = commit_hash(row), revision.read(row.provenance), row.target.legacy
-        repeat = row.trial.repeat, row.trial.seed
+    for run in runs:
+        version = commit_hash(run), revision.read(run.provenance), run.target.legacy
+        repeat = run.trial.repeat, run.trial.seed
         if version != last_version or repeat in measurements[-1]:
             measurements.append({})
-        measurements[-1][repeat], last_version = row, version
+        measurements[-1][repeat], last_version = run, version
     return [
-        RunGroup(tuple(row for _, row in sorted(runs.items()))) for runs in measurements
+        RunGroup(tuple(run for _, run in sorted(runs.items()))) for runs in measurements
     ]
 
 
 def _build_history(
     name: str,
-    rows: Sequence[RunMetrics],
+    runs: Sequence[RunMetrics],
     predecessors: Mapping[tuple[str, str], RunGroup],
 ) -> ConfigHistory:
-    groups = split_measurements(rows)
-    method = method_of(rows[-1])
+    groups = split_measurements(runs)
+    method = method_of(runs[-1])
     unit, times = method.figures(groups)
     pairs = {
         index: (old, new)
         for index, (old, new) in enumerate(pairwise(groups), 1)
-        if not (unit == TO_TARGET_UNIT and legacy_runs.is_mixed(old.rows + new.rows))
+        if not (unit == TO_TARGET_UNIT and legacy_runs.is_mixed(old.runs + new.runs))
     }
     for index, group in enumerate(groups):
         if predecessor := predecessors.get(_identify(group)):
@@ -199,7 +201,7 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
     """Return warnings if times shown have a known fault or an earlier definition."""
     histories = list(histories)
     entries = [entry for history in histories for entry in history.entries]
-    runs = [run for entry in entries for run in entry.group.rows]
+    runs = [run for entry in entries for run in entry.group.runs]
     notes = [f"Warning: {text}" for text in corrections.check_known_faults(runs)]
     if any(corrections.spans_repair(entry.change) for entry in entries):
         notes.append(corrections.NOT_COMPARABLE_NOTE)
@@ -210,7 +212,7 @@ def legacy_warnings(histories: Iterable[ConfigHistory]) -> list[str]:
         if history.unit == TO_TARGET_UNIT
         for entry in history.entries
     )
-    if not any(legacy_runs.has_legacy(entry.group.rows) for entry in shown):
+    if not any(legacy_runs.has_legacy(entry.group.runs) for entry in shown):
         return notes
     return [
         *notes,
@@ -230,7 +232,7 @@ def history_table(history: ConfigHistory) -> ReportTable:
             left=True,
         ),
         ReportColumn("commit", "", _format_commit, left=True),
-        ReportColumn("runs", "", lambda entry: str(len(entry.group.rows))),
+        ReportColumn("runs", "", lambda entry: str(len(entry.group.runs))),
         ReportColumn(
             "time", history.unit, lambda entry: _format_time(entry, history.unit)
         ),
@@ -244,7 +246,7 @@ def history_table(history: ConfigHistory) -> ReportTable:
 def _format_time(entry: HistoryEntry, unit: str) -> str:
     text = format_estimate(entry.time)
     return (
-        legacy_runs.mark_if_legacy(text, entry.group.rows)
+        legacy_runs.mark_if_legacy(text, entry.group.runs)
         if unit == TO_TARGET_UNIT
         else text
     )
@@ -267,8 +269,8 @@ def _format_verdict(entry: HistoryEntry) -> str:
 
 def _format_other_changes(entry: HistoryEntry) -> str:
     """List environment differences, except the commit, in this and the prior entry."""
-    runs = entry.group.rows
-    before = entry.change.before.rows if entry.change else runs
+    runs = entry.group.runs
+    before = entry.change.before.runs if entry.change else runs
     names = [
         name
         for name in provenance_diff.find_differences(before, runs)

@@ -142,7 +142,7 @@ def _simulate(plan: PaperTrials, setup: TuningSetup) -> Iterator[Observation]:
             yield observe_times(labels, group)
             continue
         observation = observe_training(labels, group)
-        curves = [_loss_curve(results.traces[row.trial.id]) for row in group.rows]
+        curves = [_loss_curve(results.traces[run.trial.id]) for run in group.runs]
         yield replace(
             observation,
             lr=trial.optimizer.scaled_lr(global_batch(trial)),

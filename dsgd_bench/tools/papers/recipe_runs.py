@@ -55,7 +55,7 @@ def observe(folders: list[Path], warn: Callable[[str], None]) -> list[Observatio
     }
     for group in (g for study in results.report.studies for g in study.groups):
         recipe = _recipe_of(group.first.trial.factors, recipes)
-        finished = [row for row in group.rows if row.trial.id in results.traces]
+        finished = [run for run in group.runs if run.trial.id in results.traces]
         if not (recipe and finished):
             continue
         trace = results.traces[finished[0].trial.id]

@@ -320,7 +320,7 @@ def test_each_result_opens_its_trial(visit):
 
 @pytest.mark.parametrize("target", [0.5, None])
 def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
-    rows = [
+    runs = [
         summarize(synthetic.make_trace(trial, noise=0.05 * trial.repeat, moments=200))
         for trial in (
             synthetic.make_trial(
@@ -331,8 +331,8 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
             for i in range(6)
         )
     ]
-    rows = [replace(row, trial=replace(row.trial, slowdown="s" * 80)) for row in rows]
-    study = StudyReport.of(CollectedTrials(Path("n" * 80), rows=rows))
+    runs = [replace(run, trial=replace(run.trial, slowdown="s" * 80)) for run in runs]
+    study = StudyReport.of(CollectedTrials(Path("n" * 80), runs=runs))
     (folder / "long.html").write_text(page.render([study], "", []))
     leaders, winners, first, conditions, needed = visit(
         UNCLIPPED

@@ -28,7 +28,7 @@ def folder(tmp_path, monkeypatch, no_figures):
 
 def batches(results):
     (study,) = results.report.studies
-    return [row.trial.factors[KEY] for row in study.rows]
+    return [run.trial.factors[KEY] for run in study.runs]
 
 
 def test_the_ids_do_not_depend_on_it():

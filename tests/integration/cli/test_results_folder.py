@@ -79,7 +79,7 @@ def simulate(options=""):
 
 def list_factor(key, studies=None):
     studies = studies or db.load(FOLDER).report.studies
-    return [study.rows[0].trial.factors[key] for study in studies]
+    return [study.runs[0].trial.factors[key] for study in studies]
 
 
 @pytest.mark.parametrize("is_reversed", [False, True])
@@ -173,7 +173,7 @@ def test_each_model_keeps_its_latest_settings(capsys):
 
 
 def list_targets(runs):
-    return {find_target(run.trial) for run in runs.rows}
+    return {find_target(run.trial) for run in runs.runs}
 
 
 @pytest.mark.slow
@@ -245,7 +245,7 @@ def test_only_the_current_version_of_a_plugin_is_ranked():
     assert add("first") == {"first"}
     assert add("second") == {"second"}
     RECORD.unlink()
-    compared = {run.trial.facts.declared_name for run in read_runs(FOLDER).rows}
+    compared = {run.trial.facts.declared_name for run in read_runs(FOLDER).runs}
     assert compared & {"first", "second"} == {"second"}
     assert add("first") == {"first"}
     assert add("second", "old.py", "--add mine.py:my_sgd") == {"first", "second"}

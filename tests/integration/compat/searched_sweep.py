@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 import dsgd_bench
-from dsgd_bench.analysis.aggregation import row_without_trace
+from dsgd_bench.analysis.aggregation import run_without_trace
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.report.export.fom import fom_lines
@@ -61,13 +61,13 @@ def list_ids(overrides):
 
 def describe_names(study):
     """Return the FOM names of a study's trials, and the columns of their settings."""
-    rows = [
-        row_without_trace(trial, study="sweep", status="missed", reason="")
+    runs = [
+        run_without_trace(trial, study="sweep", status="missed", reason="")
         for trial in study.trials
     ]
-    names = [line.split()[1] for line in fom_lines(rows, [], [])]
+    names = [line.split()[1] for line in fom_lines(runs, [], [])]
     times = sorted(name for name in names if name.startswith("time_to_target["))
-    return {"fom": times, "columns": names_by_release(rows)}
+    return {"fom": times, "columns": names_by_release(runs)}
 
 
 def record_pilot():

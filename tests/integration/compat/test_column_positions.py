@@ -109,11 +109,11 @@ def test_loading_is_the_last_column_of_the_time_breakdown(tmp_path):
     )
     (study,) = report.read_report(folder).studies
     plain, other = study.configs
-    rows = tuple(
-        replace(row, times=replace(row.times, loading_fraction=0.1))
-        for row in other.group.rows
+    runs = tuple(
+        replace(run, times=replace(run.times, loading_fraction=0.1))
+        for run in other.group.runs
     )
-    loading = replace(other, group=replace(other.group, rows=rows))
+    loading = replace(other, group=replace(other.group, runs=runs))
     columns = NAMES[RESTORED]["columns"]
     before = next(x for name, x in columns.items() if name.endswith("-time.csv"))
     for configs in ([loading, plain], [plain, loading]):

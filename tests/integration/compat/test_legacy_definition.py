@@ -14,7 +14,7 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench import report
 from dsgd_bench.analysis import legacy_runs
-from dsgd_bench.analysis.aggregation import row_without_trace
+from dsgd_bench.analysis.aggregation import run_without_trace
 from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
@@ -115,7 +115,7 @@ def test_legacy_runs_keep_their_times_and_are_marked(old):
     }
     results = db.load(old)
     (study,) = results.report.studies
-    assert {row.trial.id: row.target.seconds for row in study.rows} == times
+    assert {run.trial.id: run.target.seconds for run in study.runs} == times
     assert set(results.trials["target_definition"]) == {"legacy"}
     assert set(results.points["target_definition"]) == {"legacy"}
     assert all(
@@ -148,13 +148,13 @@ def test_the_columns_of_the_release_keep_their_positions(old):
 
 def test_a_mixed_folder_pools_and_compares_nothing_across_definitions(mixed):
     (study,) = report.read_report(mixed).studies
-    assert [len(group.rows) for group in study.groups] == [1, 4, 3, 3]
+    assert [len(group.runs) for group in study.groups] == [1, 4, 3, 3]
     for line in study.configs:
-        assert not legacy_runs.is_mixed(line.group.rows + line.reference.rows)
+        assert not legacy_runs.is_mixed(line.group.runs + line.reference.runs)
         assert ("legacy" in line.case) == line.group.first.target.legacy
     for verdict in study.verdicts:
-        rows = [row for line in verdict.configs for row in line.group.rows]
-        assert not legacy_runs.is_mixed(rows)
+        runs = [run for line in verdict.configs for run in line.group.runs]
+        assert not legacy_runs.is_mixed(runs)
     assert any("not comparable" in c.text and OPTION in c.text for c in study.warnings)
 
 
@@ -171,15 +171,15 @@ def test_fom_lines_of_legacy_runs_are_the_same_in_a_mixed_folder(mixed, tmp_path
 
 def test_a_crashed_run_stays_with_the_legacy_runs_of_its_configuration(old, new):
     legacy = [
-        row for row in run_set.read_runs(old).rows if row.trial.algorithm == "allreduce"
+        run for run in run_set.read_runs(old).runs if run.trial.algorithm == "allreduce"
     ]
     causal = [
-        row for row in run_set.read_runs(new).rows if row.trial.algorithm == "swift"
+        run for run in run_set.read_runs(new).runs if run.trial.algorithm == "swift"
     ]
     trial = db.load(old).traces[legacy[0].trial.id].trial
-    crashed = row_without_trace(trial, study="aimed", status="crashed", reason="")
-    rows = legacy_runs.separate_legacy_runs([crashed, *legacy, *causal])
-    assert rows[0].trial.factors == rows[1].trial.factors
+    crashed = run_without_trace(trial, study="aimed", status="crashed", reason="")
+    runs = legacy_runs.separate_legacy_runs([crashed, *legacy, *causal])
+    assert runs[0].trial.factors == runs[1].trial.factors
 
 
 def test_compare_uses_time_per_epoch_across_definitions(old, new):
@@ -217,11 +217,11 @@ def test_an_archive_keeps_definition_and_resolution(mixed, tmp_path):
     source = run_set.read_runs(mixed)
     archive.add_runs(tmp_path / "archive.db", source)
     stored = {
-        r.trial.id: r.target for r in archive.read_archive(tmp_path / "archive.db").rows
+        r.trial.id: r.target for r in archive.read_archive(tmp_path / "archive.db").runs
     }
     assert stored == {
         r.trial.id: replace(r.target, epochs=None, steps=None, spacing=None)
-        for r in source.rows
+        for r in source.runs
     }
 
 
@@ -241,14 +241,14 @@ def test_runs_of_a_schema_1_archive_are_legacy_before_and_after_adding(
     with closing(sqlite3.connect(path)) as base, base:
         base.execute("ATTACH ? AS other", [str(tmp_path / "old.db")])
         base.execute(f"INSERT INTO run SELECT {columns} FROM other.run")
-    content, before = path.read_bytes(), archive.read_archive(path).rows
+    content, before = path.read_bytes(), archive.read_archive(path).runs
     assert path.read_bytes() == content
-    assert all(row.target.legacy == bool(row.trial.target) for row in before)
+    assert all(run.target.legacy == bool(run.trial.target) for run in before)
     assert archive.add_runs(path, run_set.read_runs(new)) == 8
-    after = archive.read_archive(path).rows
-    kept = {(row.trial.id, row.target) for row in after}
-    assert all((row.trial.id, row.target) in kept for row in before)
-    assert [legacy_runs.target_definition(row) for row in after].count("causal") == 8
+    after = archive.read_archive(path).runs
+    kept = {(run.trial.id, run.target) for run in after}
+    assert all((run.trial.id, run.target) in kept for run in before)
+    assert [legacy_runs.target_definition(run) for run in after].count("causal") == 8
 
 
 @pytest.mark.slow

@@ -1,12 +1,14 @@
 """The public Python interface: all that its page lists, or a release offered."""
 
 import copy
+import dataclasses
 import pickle
 import sys
 
 import pytest
 
 import dsgd_bench as db
+from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.spec.network import CodecSpec, LinkSpec, NetworkSpec, UpdateSpec
 from tests.integration.compat import interface
 from tests.integration.compat.released_data import INTERFACE_NAMES, read_interface
@@ -106,6 +108,11 @@ def test_settings_are_found_under_their_former_names():
     with pytest.raises(KeyError, match="nothing"):
         flat["nothing"]
     assert UpdateSpec(codecs={"top": CodecSpec(1.0)}).codecs["top"].encode == 1.0
+
+
+def test_a_dataclass_is_replaced_under_a_former_keyword():
+    group = dataclasses.replace(RunGroup(rows=("first",)), rows=("second",))
+    assert group.rows == group.runs == ("second",)
 
 
 def test_structs_accept_former_keywords():

@@ -65,4 +65,7 @@ def test_the_summary_keeps_its_positions(name, monkeypatch):
 
 
 def read_briefly(path, read_table=protocols._read_table):
-    return [structs.replace(row, budget=row.budget / 20) for row in read_table(path)]
+    return [
+        structs.replace(search, budget=search.budget / 20)
+        for search in read_table(path)
+    ]

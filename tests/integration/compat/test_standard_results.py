@@ -149,12 +149,12 @@ def test_the_released_folder_is_compared_with_standard_1_but_not_with_2(capsys):
 
 def test_an_archive_of_schema_3_keeps_what_a_verdict_needs(tmp_path, capsys):
     path = unpack("archive-3", tmp_path / "later") / "archive.db"
-    rows = archive.read_archive(path).rows
-    simulated = [run for run in rows if run.fabric == "virtual"]
+    runs = archive.read_archive(path).runs
+    simulated = [run for run in runs if run.fabric == "virtual"]
     assert {(run.marked.status, run.trial.nodes) for run in simulated} == {("valid", 4)}
     exact = [run.marked for run in simulated if run.trial.algorithm != "sgp"]
     assert [each.unseen for each in exact] == pytest.approx([(4 - 1) / 2] * 3)
-    assert all(run.times.samples_per_second > 0 for run in rows)
-    measured = [tuning_variables(run) for run in rows if run.fabric == "mpi"]
+    assert all(run.times.samples_per_second > 0 for run in runs)
+    measured = [tuning_variables(run) for run in runs if run.fabric == "mpi"]
     assert {x["MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM"] for x in measured} == {"auto"}
     assert ratios(capsys, str(path), str(path)) == (4, {1.0})

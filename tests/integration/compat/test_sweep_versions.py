@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.aggregation import row_without_trace
+from dsgd_bench.analysis.aggregation import run_without_trace
 from dsgd_bench.analysis.corrections import check_known_faults
 from dsgd_bench.analysis.sweep_versions import follows_version_1, read_version
 from dsgd_bench.cli import dispatch
@@ -63,7 +63,7 @@ def test_a_stored_copy_with_a_table_gets_the_warning_in_an_archive_too():
     (fault,) = list_faults(*read_report(folder).studies)
     assert fault.startswith("Do not rely on 1 of 1 run: the sweep of 0.9.0 overstates")
     archive.add_runs(path, run_set.read_runs(folder))
-    assert list(check_known_faults(archive.read_archive(path).rows)) == [fault]
+    assert list(check_known_faults(archive.read_archive(path).runs)) == [fault]
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_every_trial_of_a_copy_shows_its_version(name, overrides, is_former):
     if "schedule" not in overrides and "average_window" not in overrides:
         studies.append(resolve.close(study))  # as 0.9.0 and --tune store the trials
     found = {
-        follows_version_1(row_without_trace(trial, study="s", status="", reason=""))
+        follows_version_1(run_without_trace(trial, study="s", status="", reason=""))
         for variant in studies
         for trial in variant.trials
     }
@@ -104,7 +104,7 @@ def test_a_folder_answers_for_one_version(has_record):
         shutil.move(trace.parent, OLD)
     simulate("sweep", OLD.parent)
     (study,) = read_report(OLD).studies
-    assert set(map(read_version, study.selected.rows)) == {2}
+    assert set(map(read_version, study.selected.runs)) == {2}
     assert study.left_out == 16
     assert MIXTURE in study.selected.warnings[-1].text
     assert not list_faults(study.selected)
@@ -128,7 +128,7 @@ def test_an_archive_keeps_the_versions_apart(capsys):
         archive.add_runs(path, run_set.read_runs(folder))
     runs = archive.read_archive(path)
     histories = trends.select_histories(runs)
-    assert [len(history.entries) for history in histories] == [1] * len(runs.rows)
+    assert [len(history.entries) for history in histories] == [1] * len(runs.runs)
     for command in ["history", "adpsgd-shared"], ["compare", str(path), str(NEW)]:
         assert dispatch.main(command) == 0
         assert MIXTURE in capsys.readouterr().out

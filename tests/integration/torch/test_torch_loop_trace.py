@@ -29,7 +29,7 @@ def command(tmp_path_factory):
 def check_runs(command):
     results = db.load(command.folder / "runs")
     (study,) = results.report.studies
-    runs = {config.algorithm: config.group.rows for config in study.configs}
+    runs = {config.algorithm: config.group.runs for config in study.configs}
     assert {name: len(rows) for name, rows in runs.items()} == {
         "allreduce": 2,
         "sgp": 1,
@@ -37,7 +37,7 @@ def check_runs(command):
         "adpsgd-waitfree": 1,
         "diloco": 1,
     }
-    assert {run.times.steps_per_rank for run in study.rows} == {(STEPS, STEPS)}
+    assert {run.times.steps_per_rank for run in study.runs} == {(STEPS, STEPS)}
     assert {trace.status for trace in results.traces.values()} == {"completed"}
     assert [trial.failed for trial in study.verified if trial.failed] == []
     assert not results.verdicts

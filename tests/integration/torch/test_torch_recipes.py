@@ -113,7 +113,7 @@ def test_a_study_continues_on_a_copy_without_its_damaged_image(folder, monkeypat
     assert first.traces.keys() < both.traces.keys()
     assert [trace.epoch_samples for trace in both.traces.values()] == [16, 16]
     ((group,),) = (study.groups for study in both.report.studies)
-    assert len(group.rows) == 2
+    assert len(group.runs) == 2
 
 
 def test_a_path_at_the_wrong_level_gets_the_right_one(folder):

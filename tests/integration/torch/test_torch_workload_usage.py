@@ -218,7 +218,7 @@ def test_a_run_on_gpus_keeps_device_batch_and_precision(tmp_path):
     run_module(2, "dsgd_bench", "run", "standard", *options, on_gpus=True)
     (study,) = read_report(tmp_path).studies
     assert "in float16 (select with --precision)" in study.heading
-    assert [run.marked.status for run in study.rows] == ["valid"]
+    assert [run.marked.status for run in study.runs] == ["valid"]
 
 
 def test_converted_weights_get_a_warning():
@@ -240,7 +240,7 @@ def test_a_workload_simulated_as_in_0_6_and_again_has_one_answer(tmp_path, monke
         earlier.setattr(benchmark_targets, "replace_workload", lambda study: study)
         (before,) = simulate(0.1)
     (after,) = simulate(0.1)
-    assert after.rows[0].trial.id != before.rows[0].trial.id
+    assert after.runs[0].trial.id != before.runs[0].trial.id
     assert "repeated-workload" in {warning.kind for warning in after.warnings}
     assert len(simulate(0.2)) == 2
 

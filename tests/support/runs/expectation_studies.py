@@ -37,14 +37,14 @@ def study_traces(kinds, factors=(1.0, FACTOR), *, settings=None):
 def results_by_name(traces, repeats=MIN_RUNS):
     """Return the answers by expectation name, using `repeats` runs of each trace."""
     once = [summarize(trace) for trace in traces.values()]
-    rows = [
-        replace(row, trial=replace(row.trial, repeat=repeat, seed=repeat))
-        for row in once
+    runs = [
+        replace(run, trial=replace(run.trial, repeat=repeat, seed=repeat))
+        for run in once
         for repeat in range(repeats)
     ]
     return {
         answer.expectation.name: answer
-        for answer in check_expectations(compare_configs(group_runs(rows)))
+        for answer in check_expectations(compare_configs(group_runs(runs)))
     }
 
 

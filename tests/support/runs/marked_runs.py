@@ -103,8 +103,8 @@ def marked_runs(algorithm, rates, *, nodes=4, per_node=1, **options):
 
 def report_of(*configs, **collected):
     """Return the report on several lists of runs."""
-    rows = [run for runs in configs for run in runs]
-    trials = CollectedTrials(Path("standard"), rows=rows, **collected)
+    all_runs = [run for runs in configs for run in runs]
+    trials = CollectedTrials(Path("standard"), runs=all_runs, **collected)
     return Report((analyze_benchmark(trials),), "dsgd-bench report standard")
 
 

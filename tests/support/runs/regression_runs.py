@@ -12,9 +12,9 @@ CONFIGS, REPEATS = 16, 10
 @cache
 def config_runs(kind="allreduce", **settings):
     """Return identical runs of one configuration."""
-    row = summarize(synthetic.make_trace(synthetic.make_trial(kind, **settings)))
+    run = summarize(synthetic.make_trace(synthetic.make_trial(kind, **settings)))
     trials = (
-        replace(row.trial, id=f"{row.trial.id}-{k}", repeat=k, seed=k)
+        replace(run.trial, id=f"{run.trial.id}-{k}", repeat=k, seed=k)
         for k in range(REPEATS)
     )
-    return [replace(row, trial=trial) for trial in trials]
+    return [replace(run, trial=trial) for trial in trials]

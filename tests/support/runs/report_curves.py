@@ -7,8 +7,8 @@ from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
 
 
-def make_study(rows):
-    lines = tuple(compare_configs(group_runs(rows)))
+def make_study(runs):
+    lines = tuple(compare_configs(group_runs(runs)))
     return StudyReport(
         "toy",
         lines,

@@ -21,17 +21,17 @@ from tests.support.runs import synthetic
 
 
 def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fields):
-    """Return one row per time: seconds to the target, a miss, or a failed status."""
-    rows = []
+    """Return one run per time: seconds to the target, a miss, or a failed status."""
+    runs = []
     for repeat, time in enumerate(times):
         trial = synthetic.make_trial(kind, factor=factor, repeat=repeat, target=target)
         if time == "crashed":
-            rows.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
+            runs.append(RunMetrics(trial_info(trial, "toy"), time, "", "mpi"))
             continue
         reached = isinstance(time, float) and target is not None
         status = "diverged" if time == "diverged" else "exhausted"
         seconds = dict.fromkeys(SPANS, 0.0) | (spans or {"compute": 1.0})
-        rows.append(
+        runs.append(
             RunMetrics(
                 trial_info(trial, "toy"),
                 "reached" if reached else status,
@@ -48,7 +48,7 @@ def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fi
                 quality=QualityMetrics(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
             )
         )
-    return rows
+    return runs
 
 
 def with_seeds(runs, mean_epochs=1.0, **fields):
@@ -78,8 +78,8 @@ def store_confirmation(leader, baseline, forms=()):
 
 
 def decide(*groups, invalid=(), stored=None):
-    rows = [row for group in groups for row in group]
-    return verdict.decide(compare_configs(group_runs(rows)), invalid, stored=stored)
+    runs = [run for group in groups for run in group]
+    return verdict.decide(compare_configs(group_runs(runs)), invalid, stored=stored)
 
 
 def single_verdict(*groups, **options):

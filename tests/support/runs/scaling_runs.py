@@ -42,7 +42,7 @@ def scaling_trace(
     return trace
 
 
-def scaling_rows(kind="allreduce", *, workers=WORKERS, **changes):
+def make_scaling_runs(kind="allreduce", *, workers=WORKERS, **changes):
     runs = (
         scaling_trace(n, gradients // n, kind, **changes)
         for n in workers

@@ -40,4 +40,4 @@ def timed_runs(kind, times, **options):
 
 
 def summarize_runs(*groups):
-    return compare_configs(group_runs(row for group in groups for row in group))
+    return compare_configs(group_runs(run for group in groups for run in group))

@@ -48,7 +48,7 @@ def runs(kind, seconds, *, lr, factor=1.0, settings=None, tuned=True, **search):
     """Return eight runs; if `tuned`, a search chose `lr` and `settings`."""
     own = {f"algorithm.{name}": value for name, value in (settings or {}).items()}
     record = search_record({"optimizer.lr": lr, **own}, seconds, **search)
-    rows = []
+    repeats = []
     for repeat in range(8):
         trial = structs.replace(
             synthetic.make_trial(kind, factor=factor, repeat=repeat, settings=settings),
@@ -56,7 +56,7 @@ def runs(kind, seconds, *, lr, factor=1.0, settings=None, tuned=True, **search):
             tuning=record if tuned else None,
         )
         time = seconds * (1 + repeat / 100)
-        rows.append(
+        repeats.append(
             RunMetrics(
                 trial_info(trial, "toy"),
                 "reached",
@@ -65,12 +65,12 @@ def runs(kind, seconds, *, lr, factor=1.0, settings=None, tuned=True, **search):
                 times=TimingMetrics(per_epoch=time),
             )
         )
-    return rows
+    return repeats
 
 
 def study_of(*groups):
-    rows = [row for group in groups for row in group]
-    return StudyReport.of(CollectedTrials(ROOT / "toy", rows=rows))
+    all_runs = [run for group in groups for run in group]
+    return StudyReport.of(CollectedTrials(ROOT / "toy", runs=all_runs))
 
 
 def straggler_study():

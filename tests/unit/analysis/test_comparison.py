@@ -73,7 +73,7 @@ def test_missed_targets_do_not_lower_medians_or_ratios():
         timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times)
     )
     assert line.group.time_to_target.value == winners.median_seconds(line) == 2.0
-    assert line.group.median_to_target(lambda row: row.target.epochs) == 2.0
+    assert line.group.median_to_target(lambda run: run.target.epochs) == 2.0
     assert line.relative_to_reference.value == whole.relative_to_reference.value
 
 
@@ -123,7 +123,7 @@ def test_divergence_is_slower_and_a_crash_is_missing_data():
 
 
 def test_configurations_are_compared_with_reference_and_baseline():
-    rows = [
+    runs = [
         metrics_of(kind, factor=factor, ranks=16, repeat=repeat, moments=400)
         for kind in ("allreduce", "adpsgd")
         for factor in (1.0, 10.0)
@@ -131,7 +131,7 @@ def test_configurations_are_compared_with_reference_and_baseline():
     ]
     lines = {
         (line.group.first.trial.algorithm, line.group.first.trial.slow_factor): line
-        for line in compare_configs(group_runs(rows))
+        for line in compare_configs(group_runs(runs))
     }
     waits, free = lines["allreduce", 10.0], lines["adpsgd", 10.0]
     slow, fast = (
@@ -155,19 +155,19 @@ def test_configurations_are_compared_with_reference_and_baseline():
 def test_table_shows_significance_and_repeats_needed(repeats):
     kinds = ("allreduce", "adpsgd")
     once = [metrics_of(kind, factor=10.0, ranks=16, moments=400) for kind in kinds]
-    rows = [
-        replace(row, trial=replace(row.trial, repeat=repeat, seed=repeat))
-        for row in once
+    runs = [
+        replace(run, trial=replace(run.trial, repeat=repeat, seed=repeat))
+        for run in once
         for repeat in range(repeats)
     ]
-    lines = compare_configs(group_runs(rows))
+    lines = compare_configs(group_runs(runs))
     table = results.results_table(lines)
     place = [column.name for column in table.columns].index(results.SPEEDUP_HEADER)
     against = table.cells[1][place]
     notes = " ".join(results.notes(table, lines))
     heads = [column.unit for column in results.details_table(lines).columns]
     points = results.details_table(lines).cells[1][heads.index("accuracy points")]
-    theirs, own = (row.quality.accuracy for row in once)
+    theirs, own = (run.quality.accuracy for run in once)
     shown = f"{100 * (own - theirs):+.1f}"
     assert points == (f"{shown}?" if repeats == 1 else f"{shown} [{shown}, {shown}]")
     if repeats == 1:
@@ -180,22 +180,22 @@ def test_table_shows_significance_and_repeats_needed(repeats):
 
 
 def test_only_reference_is_used_despite_a_different_optimizer():
-    def row(kind, lr):
+    def tuned_run(kind, lr):
         spec, own = synthetic.make_trial(kind), OptimizerSpec(lr=lr)
         return summarize(
             synthetic.make_trace(msgspec.structs.replace(spec, optimizer=own))
         )
 
-    rows = [row("allreduce", 0.1), row("eamsgd", 0.3)]
-    first, second = compare_configs(group_runs(rows))
+    runs = [tuned_run("allreduce", 0.1), tuned_run("eamsgd", 0.3)]
+    first, second = compare_configs(group_runs(runs))
     assert second.reference is first.group
-    *_, last = compare_configs(group_runs([*rows, row("allreduce", 0.2)]))
+    *_, last = compare_configs(group_runs([*runs, tuned_run("allreduce", 0.2)]))
     assert last.reference is None
 
 
 def test_time_per_epoch_is_compared_without_a_target():
-    rows = [metrics_of(kind, target=None) for kind in ("allreduce", "adpsgd")]
-    first, second = compare_configs(group_runs(rows))
+    runs = [metrics_of(kind, target=None) for kind in ("allreduce", "adpsgd")]
+    first, second = compare_configs(group_runs(runs))
     assert first.is_reference
     assert second.relative_to_reference.value == pytest.approx(1.0)
 
@@ -237,13 +237,13 @@ def test_two_searches_for_one_algorithm_show_their_settings():
 @pytest.mark.parametrize("tuned", [False, True])
 def test_no_repeats_are_requested_within_the_precision_of_the_search(tuned):
     noise = [1.04, 0.98, 1.03, 0.99, 1.02, 1.05, 0.97, 1.01]
-    rows = [
-        replace(row, target=replace(row.target, seconds=row.target.seconds * factor))
-        for row, factor in zip(
+    runs = [
+        replace(run, target=replace(run.target, seconds=run.target.seconds * factor))
+        for run, factor in zip(
             tuned_runs.runs("adpsgd", 1.0, lr=0.4, tuned=tuned), noise, strict=True
         )
     ]
     reference = tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned)
-    _, config = summarize_runs(reference, rows)
+    _, config = summarize_runs(reference, runs)
     assert config.significance is Significance.INCONCLUSIVE
     assert (config.more_repeats is None) == tuned

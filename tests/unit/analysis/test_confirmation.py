@@ -136,7 +136,7 @@ def test_a_faster_row_needs_its_own_confirmation(others, pair):
     assert not verdict.lead.significant
     assert verdict.overtaken.lead.speedup == pytest.approx(1.3)
     chosen = choose_pair(verdict.configs, verdict.confirmations)
-    assert tuple(row.trial.algorithm for row in chosen) == pair
+    assert tuple(run.trial.algorithm for run in chosen) == pair
 
 
 def test_a_lead_that_failed_gets_no_second_try():
@@ -189,9 +189,9 @@ def test_a_search_predicts_the_samples_only_of_its_own_training(change, applies)
     ]
     (trial,) = read_study("sweep", changes).trials
     (search,) = (
-        row
-        for row in protocols.SHIPPED.read_searches()
-        if (row.kind, row.ranks, row.accumulation) == ("allreduce", 8, 1)
+        search
+        for search in protocols.SHIPPED.read_searches()
+        if (search.kind, search.ranks, search.accumulation) == ("allreduce", 8, 1)
     )
     expected = (search.epochs, search.seeds) if applies else None
     assert read_searched_samples(trial) == expected

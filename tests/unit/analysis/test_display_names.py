@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
+from dsgd_bench.analysis.aggregation import group_runs, run_without_trace
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.slowdowns.kinds import KINDS
@@ -14,7 +14,7 @@ from tests.support.runs import synthetic
 def run(kind, ranks=4, lr=0.1, **settings):
     trial = synthetic.make_trial(kind, ranks=ranks, settings=settings)
     trial = replace(trial, optimizer=replace(trial.optimizer, lr=lr))
-    return row_without_trace(trial, study="toy", status="crashed", reason="")
+    return run_without_trace(trial, study="toy", status="crashed", reason="")
 
 
 def names_of(*runs):

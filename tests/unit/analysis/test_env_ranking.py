@@ -11,8 +11,8 @@ from tests.support.runs.tuned_runs import runs, study_of, swept_study
 def runs_with(value, kind, seconds):
     env = {"env.UCX_TLS": value}
     return [
-        replace(row, trial=replace(row.trial, factors=row.trial.factors | env))
-        for row in runs(kind, seconds, lr=0.1, tuned=False)
+        replace(run, trial=replace(run.trial, factors=run.trial.factors | env))
+        for run in runs(kind, seconds, lr=0.1, tuned=False)
     ]
 
 

@@ -11,7 +11,7 @@ from matplotlib.text import Text
 
 from dsgd_bench import config
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
+from dsgd_bench.analysis.aggregation import group_runs, run_without_trace
 from dsgd_bench.cli.commands import plan as commands_plan
 from dsgd_bench.report import write_report
 from dsgd_bench.report.export import fom
@@ -28,8 +28,8 @@ def trial_with_lr(lr=0.1, **more):
     return msgspec.structs.replace(spec, optimizer=OptimizerSpec(lr=lr))
 
 
-def row_of(spec):
-    return row_without_trace(spec, study="toy", status="exhausted", reason="")
+def run_of(spec):
+    return run_without_trace(spec, study="toy", status="exhausted", reason="")
 
 
 @pytest.mark.slow
@@ -40,11 +40,11 @@ def test_settings_equal_to_six_digits_are_distinct(tmp_path, capsys):
     for each in trials:
         synthetic.save(synthetic.make_trace(each, moments=60), tmp_path / "toy")
     result = write_report(tmp_path / "toy")
-    assert [len(group.rows) for group in result.studies[0].groups] == [2, 2]
+    assert [len(group.runs) for group in result.studies[0].groups] == [2, 2]
     shown = result.terminal(columns=200)
     with (tmp_path / "toy" / "summary.csv").open() as file:
         algorithms = [record["algorithm"] for record in csv.DictReader(file)]
-    names = fom.trial_names(result.studies[0].rows)
+    names = fom.trial_names(result.studies[0].runs)
     commands_plan.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
     svg = " ".join(path.name for path in result.files)
@@ -131,24 +131,24 @@ def texts_drawn(monkeypatch):
     ],
 )
 def test_different_slowdowns_have_different_labels(one, other):
-    rows = [
-        row_of(msgspec.structs.replace(trial_with_lr(), slowdown=s))
+    runs = [
+        run_of(msgspec.structs.replace(trial_with_lr(), slowdown=s))
         for s in (one, other)
     ]
-    assert len(group_runs(rows)) == 2
-    assert rows[0].trial.slowdown != rows[1].trial.slowdown
+    assert len(group_runs(runs)) == 2
+    assert runs[0].trial.slowdown != runs[1].trial.slowdown
 
 
 def test_different_targets_have_different_labels():
-    rows = [row_of(trial_with_lr(target=target)) for target in CLOSE_VALUES]
-    assert len({each.trial.target for each in rows}) == len(group_runs(rows)) == 2
+    runs = [run_of(trial_with_lr(target=target)) for target in CLOSE_VALUES]
+    assert len({each.trial.target for each in runs}) == len(group_runs(runs)) == 2
 
 
 def test_configurations_are_grouped_by_value_not_by_label(monkeypatch):
     monkeypatch.setattr(labels, "format_exact", lambda value: f"{value:.1g}")
-    assert len(group_runs([row_of(trial_with_lr(lr)) for lr in CLOSE_VALUES])) == 2
+    assert len(group_runs([run_of(trial_with_lr(lr)) for lr in CLOSE_VALUES])) == 2
     assert (
-        len(group_runs([row_of(trial_with_lr(repeat=repeat)) for repeat in range(3)]))
+        len(group_runs([run_of(trial_with_lr(repeat=repeat)) for repeat in range(3)]))
         == 1
     )
 
@@ -157,13 +157,13 @@ def test_different_link_bandwidths_are_different_configurations():
     from dsgd_bench.host.links import HostLinks
 
     links = [HostLinks(("a", "b"), rate, {}).label for rate in (12345678.0, 12345679.0)]
-    rows = [
+    runs = [
         replace(each, trial=replace(each.trial, factors={"links": label}))
         for each, label in zip(
-            (row_of(trial_with_lr()), row_of(trial_with_lr())), links, strict=True
+            (run_of(trial_with_lr()), run_of(trial_with_lr())), links, strict=True
         )
     ]
-    assert len(group_runs(rows)) == 2
+    assert len(group_runs(runs)) == 2
 
 
 @pytest.mark.parametrize(

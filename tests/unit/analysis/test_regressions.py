@@ -28,11 +28,11 @@ END = 4.0
 """Duration of a run on the toy cluster, in seconds."""
 
 
-def with_times(rows, seconds, **changes):
+def with_times(runs, seconds, **changes):
     """Return the runs with new times to target; None means never reached."""
     return [
-        replace(row, target=TargetMetrics(at), **changes)
-        for row, at in zip(rows, seconds, strict=True)
+        replace(run, target=TargetMetrics(at), **changes)
+        for run, at in zip(runs, seconds, strict=True)
     ]
 
 
@@ -40,11 +40,11 @@ def before_and_after(rng, slower=()):
     """Return configurations before and after a change that slows some by a factor."""
     before, after = [], []
     for place in range(CONFIGS):
-        rows = config_runs(factor=1.0 + place)
+        runs = config_runs(factor=1.0 + place)
         seeds = rng.normal(0.0, SHARED, REPEATS)
         old, new = np.exp(seeds + rng.normal(0.0, NOISE, (2, REPEATS)))
-        before += with_times(rows, old)
-        after += with_times(rows, new * dict(slower).get(place, 1.0))
+        before += with_times(runs, old)
+        after += with_times(runs, new * dict(slower).get(place, 1.0))
     return before, after
 
 
@@ -78,42 +78,42 @@ def test_slowdown_within_the_tolerance_is_not_a_regression():
 
 
 def test_configurations_are_matched_regardless_of_study_name():
-    rows = config_runs()
-    other = [replace(row, trial=replace(row.trial, study="new")) for row in rows]
+    runs = config_runs()
+    other = [replace(run, trial=replace(run.trial, study="new")) for run in runs]
     (change,) = compare_runs(
-        [*rows, *config_runs(ranks=8)], [*other, *config_runs("adpsgd")]
+        [*runs, *config_runs(ranks=8)], [*other, *config_runs("adpsgd")]
     )
     assert change.after.first.trial.study == "new"
-    simulated = [replace(row, fabric="virtual") for row in rows]
-    assert compare_runs(rows, simulated) == []
+    simulated = [replace(run, fabric="virtual") for run in runs]
+    assert compare_runs(runs, simulated) == []
     batch = msgspec.structs.replace(synthetic.make_trial().problem, batch=64)
     trial = msgspec.structs.replace(synthetic.make_trial(), problem=batch)
-    assert compare_runs(rows, [summarize(synthetic.make_trace(trial))]) == []
+    assert compare_runs(runs, [summarize(synthetic.make_trace(trial))]) == []
 
 
 def test_repeats_are_paired_by_seed_and_the_last_run_counts():
-    rows = with_times(config_runs(), np.arange(1.0, REPEATS + 1))
-    again = [replace(rows[3], target=TargetMetrics(99.0))]
-    (change,) = compare_runs(rows, [*again, *reversed(rows)][:-1])
+    runs = with_times(config_runs(), np.arange(1.0, REPEATS + 1))
+    again = [replace(runs[3], target=TargetMetrics(99.0))]
+    (change,) = compare_runs(runs, [*again, *reversed(runs)][:-1])
     assert change.comparison.ratio.count == REPEATS - 1
     assert change.comparison.ratio.low == change.comparison.ratio.high == 1.0
-    later = {**rows[3].provenance, "time_utc": "2025-06-01T00:00:00Z"}
+    later = {**runs[3].provenance, "time_utc": "2025-06-01T00:00:00Z"}
     (change,) = compare_runs(
-        rows, [*(replace(row, provenance=later) for row in again), *rows]
+        runs, [*(replace(run, provenance=later) for run in again), *runs]
     )
     assert change.comparison.ratio.high > 1.0
 
 
 def test_newly_missed_target_is_a_regression():
-    rows = with_times(config_runs(), [1.0] * REPEATS)
-    never = with_times(rows, [None] * REPEATS)
-    (change,) = compare_runs(rows, never, tolerance=0.5)
+    runs = with_times(config_runs(), [1.0] * REPEATS)
+    never = with_times(runs, [None] * REPEATS)
+    (change,) = compare_runs(runs, never, tolerance=0.5)
     assert change.is_regression
     assert change.comparison.ratio.high == np.inf
     # a diverged run ends immediately, which must not count as faster
-    soon = replace(rows[0].quality, curve=((0.1, 2.3),))
-    lost = [replace(row, quality=soon, status="diverged") for row in never[:-1]]
-    (change,) = compare_runs(rows, [*lost, never[-1]])
+    soon = replace(runs[0].quality, curve=((0.1, 2.3),))
+    lost = [replace(run, quality=soon, status="diverged") for run in never[:-1]]
+    (change,) = compare_runs(runs, [*lost, never[-1]])
     assert change.significance is Significance.SLOWER
 
 

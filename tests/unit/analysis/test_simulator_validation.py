@@ -42,7 +42,7 @@ def test_configurations_are_matched_with_their_simulation(validation_study):
         assert pair.measured.group.first.fabric == "mpi"
         assert pair.simulated.group.first.fabric == "virtual"
         assert pair.error == pytest.approx(0.1)
-        assert len(pair.measured.group.rows) == 2  # repeats of one configuration
+        assert len(pair.measured.group.runs) == 2  # repeats of one configuration
 
 
 def test_staleness_distance_is_the_fraction_that_differs(validation_study):

@@ -61,10 +61,10 @@ def analyze(kind, split, later):
     moved = in_job(later, runs[count:], 1)
     if split == "array":
         moved = [in_job(later, [runs[i]], i)[0] for i in range(count, 6)]
-    rows = in_job(NEW, runs[:count]) + moved
+    all_runs = in_job(NEW, runs[:count]) + moved
     if kind == "benchmark":
-        return report_of(rows).studies[0], moved
-    return StudyReport.of(CollectedTrials(Path("toy"), rows=rows)), moved
+        return report_of(all_runs).studies[0], moved
+    return StudyReport.of(CollectedTrials(Path("toy"), runs=all_runs)), moved
 
 
 @pytest.mark.parametrize("split", ["added algorithm", "requeue", "array"])
@@ -92,10 +92,10 @@ class TestTwoClusters:
 
 @pytest.mark.parametrize("noise", [0.02, 0.05, 0.1])
 def test_the_scatter_of_an_array_is_no_difference(noise):
-    rows = []
+    runs = []
     for number, run in enumerate(marked_runs("allreduce", [700] * 20)):
-        rows += in_job(Cluster(name=f"job{number}-{{}}", noise=noise), [run], number)
-    assert not find_slower_jobs(rows)
+        runs += in_job(Cluster(name=f"job{number}-{{}}", noise=noise), [run], number)
+    assert not find_slower_jobs(runs)
 
 
 @pytest.mark.parametrize(("pace", "is_slower"), [(1, False), (2, False), (3, True)])

@@ -45,8 +45,8 @@ def on_grid(seconds, gap):
 @pytest.fixture
 def run_sequentially(monkeypatch):
     """Return the loop of ``--until-significant``, with results kept in memory."""
-    rows = []
-    selected = SimpleNamespace(rows=rows)
+    runs = []
+    selected = SimpleNamespace(runs=runs)
     studies = [SimpleNamespace(folder=FOLDER, simulated=False, selected=selected)]
     monkeypatch.setattr(
         report, "read_report", lambda *_, **__: SimpleNamespace(studies=studies)
@@ -60,17 +60,17 @@ def run_sequentially(monkeypatch):
 
     def loop(kinds, measure, repeats=6, most=30):
         def execute(study):
-            rows.extend(measure(t.algorithm.kind, t.repeat) for t in study.trials)
+            runs.extend(measure(t.algorithm.kind, t.repeat) for t in study.trials)
             return StudyOutcome(FOLDER, 0.0, Machine())
 
-        rows.clear()
+        runs.clear()
         trials = tuple(
             cached_trial(kind, repeat=k) for kind in kinds for k in range(repeats)
         )
         sequential_testing.run_until_significant(
             Study("toy", FOLDER, trials), execute, most
         )
-        return summarize_runs(rows)
+        return summarize_runs(runs)
 
     return loop
 
@@ -133,7 +133,7 @@ def test_repeats_in_which_both_missed_do_not_end_the_loop(run_sequentially):
         return timed_run(kind, repeat, seconds, end=3.0)
 
     _, line = run_sequentially(("allreduce", "adpsgd"), measure)
-    assert (line.significance, len(line.group.rows)) == (Significance.FASTER, 10)
+    assert (line.significance, len(line.group.runs)) == (Significance.FASTER, 10)
 
 
 def test_no_repeats_are_added_for_the_control(run_sequentially):
@@ -141,7 +141,7 @@ def test_no_repeats_are_added_for_the_control(run_sequentially):
         return timed_run(kind, repeat, 0.5 if kind == "independent" else 1.0)
 
     lines = run_sequentially(("allreduce", "independent"), measure, repeats=2)
-    assert [len(line.group.rows) for line in lines] == [2, 2]
+    assert [len(line.group.runs) for line in lines] == [2, 2]
     (verdict,) = decide(lines)
     assert (verdict.winner.algorithm, verdict.lead) == ("allreduce", None)
 

@@ -9,7 +9,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import formula, open_forms, protocols, resolve, searches
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.study import loader
-from dsgd_bench.study.pilot import other_rows, runs
+from dsgd_bench.study.pilot import other_searches, runs
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.problem import RunSettings
 
@@ -57,8 +57,8 @@ def test_protocol_is_frozen():
 @pytest.mark.parametrize("critical_ranks", [20, 100, 800])
 def test_all_reduce_needs_twice_its_least_samples_at_the_critical_batch(critical_ranks):
     trial = single("allreduce", 2, critical_ranks=critical_ranks)
-    least = formula.derive_row(trial, "allreduce", 1, 1).epochs
-    critical = formula.derive_row(trial, "allreduce", critical_ranks, 1).epochs
+    least = formula.derive_at_size(trial, "allreduce", 1, 1).epochs
+    critical = formula.derive_at_size(trial, "allreduce", critical_ranks, 1).epochs
     assert critical / least == pytest.approx(2, rel=0.03)
 
 
@@ -87,14 +87,14 @@ def test_written_settings_stay_and_may_extend_the_budget(change, origin, growth)
 def test_dasgd_slows_down_with_the_load_until_it_is_hopeless():
     trial = single("dasgd", 128)
     prompt, loaded, doubled, hopeless = (
-        formula.derive_row(trial, "dasgd", 128, 1, ratio)
+        formula.derive_at_size(trial, "dasgd", 128, 1, ratio)
         for ratio in (0.002, 0.05, 0.1, 2)
     )
     assert prompt.momentum > 0 == loaded.momentum
     assert doubled.epochs / loaded.epochs == pytest.approx(2, rel=0.05)
     assert loaded.lr / doubled.lr == pytest.approx(2, rel=0.05)
     assert hopeless.epochs == math.inf
-    assert hopeless.budget == formula.derive_row(trial, "allreduce", 128, 1).budget
+    assert hopeless.budget == formula.derive_at_size(trial, "allreduce", 128, 1).budget
 
 
 def test_random_delays_free_dasgd_from_lockstep():
@@ -152,13 +152,13 @@ def test_added_algorithm_is_searched_on_its_own_size():
     study = read('benchmark.add=["dpsgd"]', "study.ranks=128", "slowdown.kind=none")
     assert resolve.needs_pilot(study)
     pilot = runs.PilotRuns(runs.list_references(study)[0])
-    (task,) = other_rows.list_tasks(study, pilot, [])
-    assert (task.row.kind, task.trial.ranks) == ("dpsgd", 128)
+    (task,) = other_searches.list_tasks(study, pilot, [])
+    assert (task.search.kind, task.trial.ranks) == ("dpsgd", 128)
     assert task.trial.problem.settings["critical_batch"] == 25_600
     assert task.trial.measure.target_loss == 0.05
     assert pilot.is_stacked
-    rows = [structs.asdict(structs.replace(task.row, lr=0.123))]
-    tables = study.tables | {resolve.PILOT: {resolve.ROWS: rows}}
+    stored = [structs.asdict(structs.replace(task.search, lr=0.123))]
+    tables = study.tables | {resolve.PILOT: {resolve.SEARCHES: stored}}
     trials = read_study(structs.replace(study, tables=tables)).trials
     (added,) = (x for x in trials if x.algorithm.kind == "dpsgd")
     assert (added.optimizer.lr, added.origins["rate"]) == (0.123, "searched")

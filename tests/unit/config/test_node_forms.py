@@ -182,33 +182,40 @@ def test_a_broadcast_lags_fewer_steps_if_a_group_waits_for_its_delays():
 
 @pytest.mark.parametrize("source", ["searched", "pilot"])
 @pytest.mark.parametrize(("workers", "size"), [(2, 4), (8, 2), (4, 8)])
-def test_a_group_gets_the_row_with_its_workers_and_its_batch(source, workers, size):
+def test_a_group_gets_the_search_with_its_workers_and_its_batch(source, workers, size):
     table = protocols.SHIPPED.read_searches()
     tables = SWEEP
     if source == "pilot":
-        table = [structs.replace(row, lr=row.lr / 2, protocol="") for row in table]
+        table = [
+            structs.replace(search, lr=search.lr / 2, protocol="") for search in table
+        ]
         pilot = {"target_loss": 0.5, "lr": 0.1, "samples": 100}
-        pilot[resolve.ROWS] = list(map(structs.asdict, table))
+        pilot[resolve.SEARCHES] = list(map(structs.asdict, table))
         tables = SWEEP | {"problem": {"kind": "softmax", "batch": 2}, "pilot": pilot}
     changes = {"algorithm.kind": "osgp", "slowdown.kind": "none"}
     changes |= {"study.ranks": workers * size, "study.ranks_per_worker": size}
     (trial,) = read_study(tables, changes).trials
     form = "osgp", workers, size
-    (row,) = (x for x in table if (x.kind, x.ranks, x.accumulation) == form)
-    assert trial.optimizer.lr == pytest.approx(row.lr, rel=0.01)
-    assert (trial.optimizer.momentum, trial.budget.epochs) == (row.momentum, row.budget)
+    (search,) = (x for x in table if (x.kind, x.ranks, x.accumulation) == form)
+    assert trial.optimizer.lr == pytest.approx(search.lr, rel=0.01)
+    assert (trial.optimizer.momentum, trial.budget.epochs) == (
+        search.momentum,
+        search.budget,
+    )
     assert trial.origins["rate"] == source
 
 
 @pytest.mark.slow
 def test_a_copy_of_a_protocol_needs_one_entry_and_its_table(monkeypatch):
     copy = structs.replace(protocols.SHIPPED, version=4, name="sweep-4")
-    rows = [structs.replace(x, lr=x.lr / 2) for x in protocols.SHIPPED.read_searches()]
+    halved = [
+        structs.replace(x, lr=x.lr / 2) for x in protocols.SHIPPED.read_searches()
+    ]
     changes = {"study.ranks": 4, "forms.probe": True}
     original = read_study("sweep", changes, allocation=[2, 2]).trials
 
     def read_table(path, read=protocols._read_table):
-        return tuple(rows) if path == copy.path else read(path)
+        return tuple(halved) if path == copy.path else read(path)
 
     monkeypatch.setattr(protocols, "PROTOCOLS", [*protocols.PROTOCOLS, copy])
     monkeypatch.setattr(protocols, "_read_table", read_table)

@@ -181,8 +181,8 @@ def test_aggregates_energy_once_per_host_weighted_by_time(target):
     assert summarize(toy).energy is None
     toy.arrays["node_rank"][:] = [0, 1, 0, 1]
     toy.arrays["energy"][:] = [300.0, 300.0, 500.0, 500.0]
-    row = summarize(toy)
-    seconds = row.target.seconds if target else row.times.per_epoch
-    assert row.energy == pytest.approx(800 / toy["elapsed"].max() * seconds)
+    run = summarize(toy)
+    seconds = run.target.seconds if target else run.times.per_epoch
+    assert run.energy == pytest.approx(800 / toy["elapsed"].max() * seconds)
     toy.arrays["energy"][0] = math.nan
     assert summarize(toy).energy is None

@@ -16,7 +16,7 @@ def collect(folder, ranks, algorithm="sgp", **factors):
         origins={"rate": "pilot", "target": "pilot"},
         factors={"problem.kind": "torch", "measure.target.loss": 2.0} | factors,
     )
-    return CollectedTrials(folder, rows=[SimpleNamespace(trial=trial)])
+    return CollectedTrials(folder, runs=[SimpleNamespace(trial=trial)])
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ def test_csv_and_json_contain_the_medians(written):
         target = line.group.time_to_target
         assert point["time_to_target_s"] == (target and vars(target))
         assert record["time_to_target [s]"] == (str(target.value) if target else "")
-        losses = line.group.values(lambda row: row.quality.loss)
+        losses = line.group.values(lambda run: run.quality.loss)
         assert float(record["loss_low [1]"]) == min(losses)
         more = line.accuracy_difference
         assert record["more_accurate [1]"] == (str(more.value) if more else "")

@@ -114,7 +114,7 @@ def test_the_answer_has_either_all_forms_or_the_probed_ones(order, tmp_path):
         simulate(tmp_path, 2e7, **{"forms.probe": probe})
     (report,) = db.load(tmp_path).report.studies
     configs = report.selected.configs
-    assert [len(x.group.rows) for x in configs] == [1] * (2 if probe else 8)
+    assert [len(x.group.runs) for x in configs] == [1] * (2 if probe else 8)
     assert {config.name for config in configs} == {"all-reduce", "SGP"}
 
 

@@ -101,7 +101,7 @@ class Cluster:
 
     def select_runs(self, group: RunGroup) -> tuple[RunGroup, ClusterState]:
         """Return the runs that had the same faults, if possible the present ones."""
-        finished = [run for run in group.rows if run.times.samples_per_second]
+        finished = [run for run in group.runs if run.times.samples_per_second]
         during = [self._list_faults_during(run) for run in finished]
         if all(faults == self.faults for faults in during):
             return group, self.state

@@ -143,7 +143,7 @@ def measure_fixed_fraction(group: RunGroup, state: ClusterState) -> float:
     """
     trial = group.first.trial
     model, slowdown = _create_model(trial, state), find_slowdown(trial)
-    timed = [run.times.sample_seconds for run in group.rows]
+    timed = [run.times.sample_seconds for run in group.runs]
     timed = [seconds for seconds in timed if len(seconds) == model.workers]
     if trial.factors["compute.mode"] != "measured" or not timed or slowdown is None:
         return model.fixed_fraction
@@ -302,7 +302,7 @@ def _measure_healthy_gradient(group: RunGroup, model: StepModel) -> float:
     The totals depend on how asynchronous workers have divided the steps: by their
     speeds on fast links, but almost equally on slow ones.
     """
-    timed = [run.times.sample_seconds for run in group.rows if run.times.sample_seconds]
+    timed = [run.times.sample_seconds for run in group.runs if run.times.sample_seconds]
     if not timed:
         return 0.0
     per_sample = model.by_worker(tuple(np.median(timed, axis=0)))
@@ -312,7 +312,7 @@ def _measure_healthy_gradient(group: RunGroup, model: StepModel) -> float:
 
 def _measure_delays(group: RunGroup) -> tuple[float, ...]:
     """Return each rank's mean slowdown factor; nothing if only totals are stored."""
-    times = [run.times for run in group.rows if run.times.injected_seconds]
+    times = [run.times for run in group.runs if run.times.injected_seconds]
     if not times:
         return ()
     injected = np.mean([run.injected_seconds for run in times], axis=0)

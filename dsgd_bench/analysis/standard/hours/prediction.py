@@ -136,8 +136,8 @@ def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPredict
     """
     trial = group.first.trial
     target = target or find_target(trial)
-    finished = [run for run in group.rows if run.times.samples_per_second]
-    status, reason = _find_status(group.rows, finished)
+    finished = [run for run in group.runs if run.times.samples_per_second]
+    status, reason = _find_status(group.runs, finished)
     if status != VALID:
         return HoursPrediction(status, reason, _median_rate(finished) or None)
     counted = _with_status(finished, VALID, SHORT)

@@ -46,7 +46,7 @@ def choose_panels(cells: Cells) -> Panels:
 
 def find_quantity(panels: Panels) -> Quantity:
     """Return the quantity of the cells' target."""
-    runs = [run for cell in chain(*panels) for run in cell.config.group.rows]
+    runs = [run for cell in chain(*panels) for run in cell.config.group.runs]
     return plotted_quantity(runs)
 
 
@@ -90,7 +90,7 @@ def _set_time_axis(axes: Axes, panel: Cells, quantity: Quantity) -> None:
     if reached := [time for time in times if 0.0 < time < inf]:
         end = min(TIME_HEADROOM * max(reached), MAX_TIME_RANGE * min(reached))
     else:
-        curves = [quantity.curve(run) for x in panel for run in x.config.group.rows]
+        curves = [quantity.curve(run) for x in panel for run in x.config.group.runs]
         end = max((curve[-1][0] for curve in curves if curve), default=0.0)
     axes.set_xlim(0.0, end or 1.0)
 
@@ -104,7 +104,7 @@ def _plot_curve(
     marked_progress: float,
 ) -> None:
     """Draw the median of a cell's runs, and their range if there are several."""
-    runs = [run for run in cell.config.group.rows if quantity.curve(run)]
+    runs = [run for run in cell.config.group.runs if quantity.curve(run)]
     if not runs:
         return
     times, values = loss.resample_curves(axes, runs, quantity, scale)
@@ -155,7 +155,7 @@ def records(cells: Cells) -> Iterator[Record]:
     quantity = find_quantity([cells])
     for cell in cells:
         identity = cell.identify()
-        for run in cell.config.group.rows:
+        for run in cell.config.group.runs:
             for seconds, value in quantity.curve(run) or [(None, None)]:
                 yield identity | {
                     FieldHeading("repeat"): run.trial.repeat,

@@ -190,4 +190,4 @@ def describe_bars(panels: Panels) -> str:
 
 def has_repeats(panels: Panels) -> bool:
     """Return whether any cell has several runs."""
-    return any(len(cell.config.group.rows) > 1 for cell in chain(*panels))
+    return any(len(cell.config.group.runs) > 1 for cell in chain(*panels))

@@ -34,7 +34,7 @@ class TailPoint(NamedTuple):
 def measure_tail(cell: Cell) -> list[TailPoint]:
     """Return the distribution over all runs of a cell, by ascending staleness."""
     counts: Counter[int] = Counter()
-    for run in cell.config.group.rows:
+    for run in cell.config.group.runs:
         counts.update(dict(run.staleness.counts))
     total = remaining = counts.total()
     points = []
@@ -46,12 +46,12 @@ def measure_tail(cell: Cell) -> list[TailPoint]:
 
 def largest_staleness(cells: Cells) -> float:
     """Return the staleness of the stalest gradient; 0 if none was recorded."""
-    runs = [run for cell in cells for run in cell.config.group.rows]
+    runs = [run for cell in cells for run in cell.config.group.runs]
     return max(run.staleness.maximum or 0.0 for run in runs)
 
 
 def _definition(cell: Cell) -> str:
-    kinds = {run.staleness.kind for run in cell.config.group.rows}
+    kinds = {run.staleness.kind for run in cell.config.group.runs}
     return min(kinds - {"none"}, default="none")
 
 

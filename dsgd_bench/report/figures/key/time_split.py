@@ -97,7 +97,7 @@ def list_panels(columns: Sequence[Column]) -> list[Panel]:
 def split_time(time: RowTime, result: Result) -> dict[str, float]:
     """Return the seconds of each of `PARTS`, by the shares of the row's own runs."""
     group, spans = time.config.group, dict.fromkeys(SPANS, 0.0)
-    for run in group.rows:
+    for run in group.runs:
         for span, spent in (run.times.seconds_to_target or run.times.seconds).items():
             spans[span] += spent
         if run.reached and run.target.rule == "all-reduce":

@@ -34,7 +34,9 @@ def align(
         If both have a benchmark's results, but none of the same definition or number
         of nodes.
     """
-    earlier, later = ({*map(version_of, runs.rows)} - {0} for runs in (before, after))
+    earlier, later = (
+        {*map(version_of, run_set.runs)} - {0} for run_set in (before, after)
+    )
     if earlier and later and earlier.isdisjoint(later):
         oldest = min(earlier | later)
         raise ConfigError(
@@ -45,8 +47,8 @@ def align(
         )
 
     old_definitions, new_definitions = (
-        set(filter(None, map(describe_definition, runs.rows)))
-        for runs in (before, after)
+        set(filter(None, map(describe_definition, run_set.runs)))
+        for run_set in (before, after)
     )
     if old_definitions and new_definitions and not old_definitions & new_definitions:
         raise ConfigError(
@@ -56,8 +58,8 @@ def align(
         )
 
     old_nodes, new_nodes = (
-        sorted({run.trial.nodes for run in runs.rows if describe_definition(run)})
-        for runs in (before, after)
+        sorted({run.trial.nodes for run in run_set.runs if describe_definition(run)})
+        for run_set in (before, after)
     )
     is_disjoint = bool(old_nodes and new_nodes) and not {*old_nodes} & {*new_nodes}
     partners = {}
@@ -71,24 +73,25 @@ def align(
         )
 
     by_nodes = all(
-        _has_one_shape([*filter(is_chosen, runs.rows)]) for runs in (before, after)
+        _has_one_shape([*filter(is_chosen, run_set.runs)])
+        for run_set in (before, after)
     )
 
-    def rekey(runs: RunSet) -> RunSet:
-        rows = []
-        for run in runs.rows:
+    def rekey(run_set: RunSet) -> RunSet:
+        runs = []
+        for run in run_set.runs:
             nodes = partners.get(run.trial.nodes)
-            rows.append(
+            runs.append(
                 rekeyed(run, by_nodes=by_nodes, nodes=nodes) if is_chosen(run) else run
             )
-        return replace(runs, rows=tuple(rows))
+        return replace(run_set, runs=tuple(runs))
 
     return rekey(before), rekey(after)
 
 
-def _may_exclude_hosts(runs: RunSet, nodes: int, remaining: int) -> bool:
+def _may_exclude_hosts(run_set: RunSet, nodes: int, remaining: int) -> bool:
     """Return whether the job on `nodes` has a fault that a smaller job could avoid."""
-    job = [x for x in runs.rows if version_of(x) and x.trial.nodes == nodes]
+    job = [x for x in run_set.runs if version_of(x) and x.trial.nodes == nodes]
     return remaining < nodes and any(
         diagnose(same_size).findings for same_size in group_by_size(job).values()
     )

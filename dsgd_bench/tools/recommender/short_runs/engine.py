@@ -187,8 +187,8 @@ def check_target(results: Results) -> None:
         If the initial model of any repeat already meets the target.
     """
     for study in results.report.studies:
-        rows = (row for summary in study.configs for row in summary.group.rows)
-        if early := [row for row in rows if run_seconds(row) == 0]:
+        runs = (run for summary in study.configs for run in summary.group.runs)
+        if early := [run for run in runs if run_seconds(run) == 0]:
             raise ConfigError(
                 f"the initial model already meets the target "
                 f"({early[0].trial.target}): choose a harder target"

@@ -83,7 +83,7 @@ def _format_median(summary: ConfigSummary, name: str) -> str:
 
 
 def _format_megabytes(summary: ConfigSummary) -> str:
-    sent_bytes = summary.group.median(lambda row: row.traffic.bytes_out)
+    sent_bytes = summary.group.median(lambda run: run.traffic.bytes_out)
     return format_number(None if sent_bytes is None else sent_bytes / 1e6)
 
 
@@ -109,7 +109,7 @@ def describe_misses(summaries: Sequence[ConfigSummary]) -> str:
     missing = [
         summary
         for summary in candidates(summaries)
-        if summary.group.reached < len(summary.group.rows)
+        if summary.group.reached < len(summary.group.runs)
     ]
     if not missing:
         return ""

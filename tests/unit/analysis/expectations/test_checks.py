@@ -208,9 +208,9 @@ def test_baseline_with_other_tuned_settings_is_not_compared():
 def test_runs_that_stop_at_the_target_fail_no_steady_state_check(stops, verdict):
     key = {"measure.stop_at_target": stops}
     study = tuned_runs.study_of(
-        replace(row, trial=replace(row.trial, factors=row.trial.factors | key))
+        replace(run, trial=replace(run.trial, factors=run.trial.factors | key))
         for factor in (1.0, 4.0)
-        for row in tuned_runs.runs("allreduce", 1.0, lr=0.1, factor=factor, tuned=False)
+        for run in tuned_runs.runs("allreduce", 1.0, lr=0.1, factor=factor, tuned=False)
     )
     (answer,) = [a for a in study.answers if a.expectation.name == "all-wait"]
     assert answer.verdict == verdict

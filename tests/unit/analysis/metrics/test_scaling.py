@@ -12,25 +12,25 @@ from tests.support.runs.scaling_runs import (
     GRADIENTS,
     OPTIMUM,
     WORKERS,
-    scaling_rows,
+    make_scaling_runs,
     scaling_trace,
 )
 
 
-def with_excess(row, excess):
-    return replace(row, quality=replace(row.quality, excess=excess))
+def with_excess(run, excess):
+    return replace(run, quality=replace(run.quality, excess=excess))
 
 
-def batch_of_64(row):
-    return row.trial.factors | {"problem.batch": "64"}
+def batch_of_64(run):
+    return run.trial.factors | {"problem.batch": "64"}
 
 
 @pytest.mark.usefixtures("few_figures")
 def test_excess_loss_averages_the_run_and_the_evaluated_workers():
-    row = summarize(scaling_trace(4, 256))
-    assert row.quality.excess == pytest.approx(CONSTANT / 32)
-    assert row.quality.local_excess == pytest.approx(3 * CONSTANT / 32)
-    assert row.times.gradients == 1024
+    run = summarize(scaling_trace(4, 256))
+    assert run.quality.excess == pytest.approx(CONSTANT / 32)
+    assert run.quality.local_excess == pytest.approx(3 * CONSTANT / 32)
+    assert run.times.gradients == 1024
 
 
 @pytest.mark.usefixtures("few_figures")
@@ -54,14 +54,14 @@ def test_no_excess_without_finite_loss_or_optimum(change):
         for name in ("accuracy_of_mean", "norm_of_mean", "consensus_distance"):
             trace.arrays[name] = np.empty(0)
         trace.arrays["local_loss"] = np.empty((4, 0))
-    row = summarize(trace)
-    assert (row.quality.excess, row.quality.local_excess) == (None, None)
+    run = summarize(trace)
+    assert (run.quality.excess, run.quality.local_excess) == (None, None)
 
 
 @pytest.mark.usefixtures("few_figures")
 def test_slope_recovers_the_power_law():
     result = scaling.scaling_curves(
-        scaling_rows() + scaling_rows("adpsgd", power=-0.25)
+        make_scaling_runs() + make_scaling_runs("adpsgd", power=-0.25)
     )
     assert [(each.algorithm, each.workers) for each in result] == [
         (kind, n) for kind in ("allreduce", "adpsgd") for n in WORKERS
@@ -75,7 +75,7 @@ def test_slope_recovers_the_power_law():
 @pytest.mark.usefixtures("few_figures")
 @pytest.mark.parametrize("what", ["steps", "seconds"])
 def test_ideal_speedup_is_the_number_of_workers(what):
-    result = scaling.scaling_curves(scaling_rows(workers=(4, 8, 16)))
+    result = scaling.scaling_curves(make_scaling_runs(workers=(4, 8, 16)))
     times = [scaling.speedup(each, result, what) for each in result]
     assert times == pytest.approx([1, 2, 4])
 
@@ -83,10 +83,10 @@ def test_ideal_speedup_is_the_number_of_workers(what):
 @pytest.mark.usefixtures("few_figures")
 def test_twice_the_gradients_halves_the_speedup():
     worse = [
-        with_excess(row, row.quality.excess * 2**0.5)
-        if row.trial.workers == 16
-        else row
-        for row in scaling_rows()
+        with_excess(run, run.quality.excess * 2**0.5)
+        if run.trial.workers == 16
+        else run
+        for run in make_scaling_runs()
     ]
     result = scaling.scaling_curves(worse)
     times = [scaling.speedup(each, result, "steps") for each in result]
@@ -96,8 +96,8 @@ def test_twice_the_gradients_halves_the_speedup():
 @pytest.mark.usefixtures("few_figures")
 def test_no_speedup_if_the_loss_is_never_reached():
     worse = [
-        with_excess(row, row.quality.excess * 100) if row.trial.workers == 16 else row
-        for row in scaling_rows()
+        with_excess(run, run.quality.excess * 100) if run.trial.workers == 16 else run
+        for run in make_scaling_runs()
     ]
     result = scaling.scaling_curves(worse)
     assert scaling.speedup(result[-1], result, "steps") is None
@@ -105,20 +105,20 @@ def test_no_speedup_if_the_loss_is_never_reached():
 
 @pytest.mark.usefixtures("few_figures")
 def test_repeats_share_one_curve():
-    both = scaling_rows() + scaling_rows(repeat=1)
-    assert [len(each.rows) for each in scaling.scaling_curves(both)] == [6, 6, 6]
+    both = make_scaling_runs() + make_scaling_runs(repeat=1)
+    assert [len(each.runs) for each in scaling.scaling_curves(both)] == [6, 6, 6]
 
 
 @pytest.mark.usefixtures("few_figures")
 @pytest.mark.parametrize("workers", [(4,), (1, 4, 16)])
 def test_curves_need_several_worker_and_gradient_counts(workers):
     few = [
-        row
-        for row in scaling_rows(workers=workers)
-        if row.times.gradients == GRADIENTS[0]
+        run
+        for run in make_scaling_runs(workers=workers)
+        if run.times.gradients == GRADIENTS[0]
     ]
     assert scaling.scaling_curves(few) == []
-    assert bool(scaling.scaling_curves(scaling_rows(workers=workers))) == (
+    assert bool(scaling.scaling_curves(make_scaling_runs(workers=workers))) == (
         len(workers) > 1
     )
 
@@ -126,13 +126,15 @@ def test_curves_need_several_worker_and_gradient_counts(workers):
 @pytest.mark.usefixtures("few_figures")
 def test_other_varied_settings_make_separate_curves():
     other = [
-        replace(row, trial=replace(row.trial, factors=batch_of_64(row)))
-        for row in scaling_rows()
+        replace(run, trial=replace(run.trial, factors=batch_of_64(run)))
+        for run in make_scaling_runs()
     ]
-    names = {each.algorithm for each in scaling.scaling_curves(scaling_rows() + other)}
+    names = {
+        each.algorithm for each in scaling.scaling_curves(make_scaling_runs() + other)
+    }
     assert names == {"allreduce, batch 32", "allreduce, batch 64"}
 
 
 @pytest.mark.usefixtures("few_figures")
 def test_no_curves_without_a_known_optimum():
-    assert scaling.scaling_curves(scaling_rows(optimum=None)) == []
+    assert scaling.scaling_curves(make_scaling_runs(optimum=None)) == []

@@ -29,14 +29,14 @@ def test_time_per_epoch_uses_total_throughput():
 
 
 def test_legacy_target_is_the_first_evaluation_point_below_it():
-    row = metrics_of()
+    run = metrics_of()
     rate = 4 * BATCH / (COMPUTE_SECONDS + OVERHEAD_SECONDS)
     exact = LOSS_DECAY_SAMPLES / rate * np.log(2.3 / 0.5)
     between = 4.0 / 19
-    assert row.reached
-    assert exact <= row.target.seconds < exact + between
-    assert row.trial.target == "loss ≤ 0.5"
-    assert row.target.resolution == pytest.approx(between)
+    assert run.reached
+    assert exact <= run.target.seconds < exact + between
+    assert run.trial.target == "loss ≤ 0.5"
+    assert run.target.resolution == pytest.approx(between)
 
 
 def test_accuracy_target_is_reached_from_below():
@@ -44,23 +44,23 @@ def test_accuracy_target_is_reached_from_below():
     accurate = MeasureSpec(target_accuracy=0.7)
     trace = synthetic.make_trace(spec)
     trace.trial = msgspec.structs.replace(spec, measure=accurate)
-    row = summarize(trace)
+    run = summarize(trace)
     first = np.flatnonzero(trace["accuracy_of_mean"] >= 0.7)[0]
-    assert row.target.seconds == trace["moment_time"][first]
+    assert run.target.seconds == trace["moment_time"][first]
 
 
 def test_missed_target_has_no_time():
-    row = metrics_of(target=1e-6)
-    assert row.target.seconds is None
-    assert not row.reached
-    assert row.times.per_epoch is not None
+    run = metrics_of(target=1e-6)
+    assert run.target.seconds is None
+    assert not run.reached
+    assert run.times.per_epoch is not None
 
 
 def test_crashed_run_has_no_times():
     trace = synthetic.make_trace(synthetic.make_trial())
     trace.status = "crashed"
-    row = summarize(trace)
-    assert (row.target.seconds, row.times.per_epoch) == (None, None)
+    run = summarize(trace)
+    assert (run.target.seconds, run.times.per_epoch) == (None, None)
 
 
 def test_time_fractions_are_pooled_over_ranks():
@@ -75,40 +75,40 @@ def test_time_fractions_are_pooled_over_ranks():
 
 
 def test_blocked_time_is_waiting_plus_transfer():
-    row = metrics_of(factor=10)
-    steps = row.times.steps_per_rank[0]
-    assert row.times.blocked == pytest.approx(
+    run = metrics_of(factor=10)
+    steps = run.times.steps_per_rank[0]
+    assert run.times.blocked == pytest.approx(
         steps * (0.75 * 9 * COMPUTE_SECONDS + TRANSFER_SECONDS)
     )
 
 
 def test_traffic_exchanges_and_staleness_are_per_step():
-    row = metrics_of("adpsgd", factor=10)
-    assert row.traffic.bytes_out == pytest.approx(MODEL_BYTES)
-    assert row.traffic.messages == pytest.approx(1.0)
-    assert row.traffic.exchanges == pytest.approx(1.0)
-    slow, *others = row.times.steps_per_rank
+    run = metrics_of("adpsgd", factor=10)
+    assert run.traffic.bytes_out == pytest.approx(MODEL_BYTES)
+    assert run.traffic.messages == pytest.approx(1.0)
+    assert run.traffic.exchanges == pytest.approx(1.0)
+    slow, *others = run.times.steps_per_rank
     assert slow < others[0] == others[1] == others[2]
     # rank 0's gradients miss ten of each other worker's; theirs hardly miss rank 0's
-    assert row.staleness.per_rank == pytest.approx((30.0, 2.5, 2.5, 2.5))
+    assert run.staleness.per_rank == pytest.approx((30.0, 2.5, 2.5, 2.5))
     mean = (30.0 * slow + 2.5 * sum(others)) / (slow + sum(others))
-    assert (row.staleness.mean, row.staleness.maximum) == (pytest.approx(mean), 30.0)
+    assert (run.staleness.mean, run.staleness.maximum) == (pytest.approx(mean), 30.0)
 
 
 def test_servers_are_counted_separately_from_workers():
-    row = metrics_of("asgd", ranks=5, settings={"servers": 2})
-    assert (row.trial.workers, row.trial.servers, len(row.times.steps_per_rank)) == (
+    run = metrics_of("asgd", ranks=5, settings={"servers": 2})
+    assert (run.trial.workers, run.trial.servers, len(run.times.steps_per_rank)) == (
         3,
         2,
         3,
     )
-    assert row.traffic.bytes_out == pytest.approx(MODEL_BYTES)
-    assert row.traffic.server_out == pytest.approx(MODEL_BYTES)
-    assert row.traffic.server_in == pytest.approx(MODEL_BYTES)
+    assert run.traffic.bytes_out == pytest.approx(MODEL_BYTES)
+    assert run.traffic.server_out == pytest.approx(MODEL_BYTES)
+    assert run.traffic.server_in == pytest.approx(MODEL_BYTES)
     # the synthetic servers only wait, and the workers never do
-    assert row.times.shares["waiting"] == pytest.approx(0.0)
-    assert row.staleness.mean == 2.0
-    assert row.times.per_epoch == pytest.approx(
+    assert run.times.shares["waiting"] == pytest.approx(0.0)
+    assert run.staleness.mean == 2.0
+    assert run.times.per_epoch == pytest.approx(
         EPOCH_SAMPLES * (COMPUTE_SECONDS + OVERHEAD_SECONDS) / (3 * BATCH)
     )
     assert metrics_of("asgd", ranks=5).traffic.server_in is not None
@@ -124,10 +124,10 @@ def test_finishing_a_synchronous_run_early_is_not_faster():
 
 def test_epochs_to_target_count_the_samples_of_all_workers():
     trace = synthetic.make_trace(synthetic.make_trial())
-    row = summarize(trace)
+    run = summarize(trace)
     rate = 4 * BATCH / (COMPUTE_SECONDS + OVERHEAD_SECONDS)
-    assert row.target.epochs == pytest.approx(row.target.seconds * rate / EPOCH_SAMPLES)
-    assert row.target.steps == pytest.approx(row.target.seconds * rate / (4 * BATCH))
+    assert run.target.epochs == pytest.approx(run.target.seconds * rate / EPOCH_SAMPLES)
+    assert run.target.steps == pytest.approx(run.target.seconds * rate / (4 * BATCH))
     assert metrics_of(target=1e-6).target.epochs is None
 
 
@@ -135,10 +135,10 @@ def test_extremes_of_distance_and_weights_are_kept():
     trace = synthetic.make_trace(synthetic.make_trial("sgp"))
     trace.arrays["consensus_distance"][3] = 0.7
     trace.arrays["weight"][1, 5] = 0.25
-    row = summarize(trace)
-    assert (row.quality.max_distance, row.quality.distance) == (0.7, 0.0)
-    assert (row.weights.minimum, row.weights.maximum) == (0.25, 1.0)
-    assert row.weights.sum_error == pytest.approx(0.75 / 4)
+    run = summarize(trace)
+    assert (run.quality.max_distance, run.quality.distance) == (0.7, 0.0)
+    assert (run.weights.minimum, run.weights.maximum) == (0.25, 1.0)
+    assert run.weights.sum_error == pytest.approx(0.75 / 4)
     assert (
         metrics_of("osgp").weights.sum_error is None
     )  # its workers are not in lockstep
@@ -146,8 +146,8 @@ def test_extremes_of_distance_and_weights_are_kept():
 
 
 def test_straggler_is_the_worst_and_most_awaited_rank():
-    row = metrics_of(factor=10)
-    assert (row.times.worst_rank, row.times.waited_for) == (0, 0)
+    run = metrics_of(factor=10)
+    assert (run.times.worst_rank, run.times.waited_for) == (0, 0)
     assert metrics_of("adpsgd", factor=10).times.waited_for is None
 
 
@@ -155,6 +155,6 @@ def test_diverged_run_has_no_final_loss():
     trace = synthetic.make_trace(synthetic.make_trial())
     trace.status = "diverged"
     trace.arrays["loss_of_mean"][-3:] = np.nan
-    row = summarize(trace)
-    assert row.quality.loss is None
-    assert len(row.quality.curve) == len(trace["moment_time"]) - 3
+    run = summarize(trace)
+    assert run.quality.loss is None
+    assert len(run.quality.curve) == len(trace["moment_time"]) - 3

@@ -7,7 +7,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench import config
-from dsgd_bench.analysis.aggregation import group_runs, row_without_trace
+from dsgd_bench.analysis.aggregation import group_runs, run_without_trace
 from dsgd_bench.analysis.selection.folder import (
     read_missing,
     select_in_folder,
@@ -59,16 +59,16 @@ def start(study, line="", without=()):
     return list_ids(study)
 
 
-def list_rows():
+def list_runs():
     return [
-        row_without_trace(trial, study="study", status="reached", reason="")
+        run_without_trace(trial, study="study", status="reached", reason="")
         for trial in trials.read_trials(FOLDER)
     ]
 
 
 def select():
     ids = {folder: folder.name for folder in trials.find(FOLDER)}
-    selection = select_in_folder(FOLDER, ids, list_rows(), is_simulated=False)
+    selection = select_in_folder(FOLDER, ids, list_runs(), is_simulated=False)
     return set(ids.values()) - selection.left_out
 
 
@@ -179,11 +179,11 @@ def test_a_seed_counts_once(change, seeds):
     common = ["study.repeats=2", "algorithm.kind=allreduce"]
     earlier = start(read(common))
     latest = start(read([*common, change]))
-    selected, rows = select(), list_rows()
+    selected, runs = select(), list_runs()
     assert latest <= selected
-    assert sorted(x.trial.seed for x in rows if x.trial.id in selected) == seeds
-    for group in group_runs(separate_repeated_seeds(rows, earlier - selected)):
-        assert len({run.trial.seed for run in group.rows}) == len(group.rows)
+    assert sorted(x.trial.seed for x in runs if x.trial.id in selected) == seeds
+    for group in group_runs(separate_repeated_seeds(runs, earlier - selected)):
+        assert len({run.trial.seed for run in group.runs}) == len(group.runs)
 
 
 def test_the_earlier_answer_stands_until_the_latest_settings_have_a_run():

@@ -55,8 +55,8 @@ def test_single_test_p_value_does_not_decide_significance():
         timed_runs("allreduce", [1.0] * 8), timed_runs("adpsgd", [1.01] + [0.8] * 7)
     )
     pairs = [
-        (CensoredTime(row.target.seconds), CensoredTime(1.0))
-        for row in lines[1].group.rows
+        (CensoredTime(run.target.seconds), CensoredTime(1.0))
+        for run in lines[1].group.runs
     ]
     assert compare_pairs(pairs).single_test_p < 0.05
     assert (lines[1].significance, lines[1].more_repeats) == (

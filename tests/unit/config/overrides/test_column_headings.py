@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.analysis.aggregation import row_without_trace
+from dsgd_bench.analysis.aggregation import run_without_trace
 from dsgd_bench.analysis.display_names import name_slowdowns
 from dsgd_bench.config import read_study
 from dsgd_bench.config.overrides.slowdown_names import read_names
@@ -27,5 +27,5 @@ def test_a_heading_selects_what_its_short_name_does(heading, short):
 def test_random_delays_name_a_mean_that_is_not_the_default(short, name):
     axes = {"axes.slowdowns": [short], "axes.algorithms": ["sgp"], "study.ranks": 2}
     trial = read_study("sweep", axes).trials[0]
-    run = row_without_trace(trial, study="sweep", status="missed", reason="")
+    run = run_without_trace(trial, study="sweep", status="missed", reason="")
     assert list(name_slowdowns([run.trial]).values()) == [name]

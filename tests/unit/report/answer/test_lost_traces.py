@@ -62,7 +62,7 @@ def test_a_lost_trace_is_named_and_decides_nothing(intact, damage, kind, tmp_pat
     rng = random.Random(damage + kind)
     (config,) = (config for config in intact.configs if config.algorithm == kind)
     folder = shutil.copytree(intact.folder, tmp_path / "study")
-    for run in rng.sample(config.group.rows, rng.choice([1, 1, 7])):
+    for run in rng.sample(config.group.runs, rng.choice([1, 1, 7])):
         DAMAGES[damage](folder / run.trial.id / "trace.h5")
 
     lead, after = read_answer(read_report(folder).studies[0])

@@ -30,7 +30,7 @@ def draw_row(rng, kind, runs, *, has_seeds):
         times = [rng.choice([None, None, None, "diverged", "crashed"])] * runs
     names = "compute", "injected", "waiting", "transfer", "update"
     epochs = rng.uniform(1, 1.5)
-    rows = make_runs(
+    drawn = make_runs(
         kind, *times, epochs=epochs, spans={x: rng.random() for x in names}
     )
     lost = rng.uniform(0.1, 0.4)
@@ -46,7 +46,7 @@ def draw_row(rng, kind, runs, *, has_seeds):
             times=replace(run.times, disturbance=disturbance),
             seed_record=record if has_seeds else None,
         )
-        for run in rows
+        for run in drawn
     ]
 
 

@@ -225,13 +225,13 @@ def test_control_warning_concerns_only_the_largest_size(small, large):
 
 
 def test_caveats_mention_simulation_and_missing_tuning():
-    rows = [*make_runs("allreduce", 2.0), *make_runs("adpsgd", 1.0)]
+    runs = [*make_runs("allreduce", 2.0), *make_runs("adpsgd", 1.0)]
     untuned = (
         "The ranking is untuned: all algorithms share one learning rate (see dsgd-bench"
         " tune)."
     )
-    assert verdict.shared_caveats(decide(rows)) == untuned
-    simulated = decide([replace(row, fabric="virtual") for row in rows])
+    assert verdict.shared_caveats(decide(runs)) == untuned
+    simulated = decide([replace(run, fabric="virtual") for run in runs])
     assert (
         verdict.shared_caveats(simulated)
         == f"{untuned} Times are simulated, not measured."
@@ -268,11 +268,11 @@ def test_only_measured_equality_is_a_tie(seconds, tuned, certainty):
     ],
 )
 def test_short_runs_are_flagged(baseline, steps, winner, settings, expected):
-    rows = [
-        replace(row, trial=replace(row.trial, settings=settings))
-        for row in make_runs(winner, 1.0, steps=20)
+    runs = [
+        replace(run, trial=replace(run.trial, settings=settings))
+        for run in make_runs(winner, 1.0, steps=20)
     ]
-    note = verdict.shared_caveats(decide(make_runs(baseline, 2.0, steps=steps), rows))
+    note = verdict.shared_caveats(decide(make_runs(baseline, 2.0, steps=steps), runs))
     assert ("may not hold for long training" in note) == bool(expected)
     assert expected in note
 

@@ -10,7 +10,7 @@ def test_run_metrics_have_unique_names():
 
 
 def test_metric_has_the_same_unit_and_value_in_every_export():
-    row = metrics_of("sgp")
+    run = metrics_of("sgp")
     exported: dict[str, object] = {}
     for metric in (
         *metrics.RUN_METRICS,
@@ -18,5 +18,5 @@ def test_metric_has_the_same_unit_and_value_in_every_export():
         *metrics.MAX_METRICS,
         *metrics.FOM_METRICS,
     ):
-        entry = metric.unit, metric.of(row)
+        entry = metric.unit, metric.of(run)
         assert exported.setdefault(metric.name, entry) == entry, metric.name

@@ -37,8 +37,8 @@ def test_each_condition_has_its_own_server_loads(sweep, tmp_path):
 
 def test_a_scaling_curve_has_one_slowdown(tmp_path):
     study = simulate(SLOWDOWNS | {"study.budget.steps": [4, 64]}, tmp_path)
-    curves = scaling_curves(study.rows)
-    assert [len({x.trial.slowdown for x in curve.rows}) for curve in curves] == [1] * 4
+    curves = scaling_curves(study.runs)
+    assert [len({x.trial.slowdown for x in curve.runs}) for curve in curves] == [1] * 4
 
 
 def test_each_set_of_stragglers_has_its_own_figure(tmp_path):

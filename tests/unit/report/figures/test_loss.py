@@ -20,7 +20,7 @@ TARGET = 0.5
 def make_run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
     """Return a run whose average model meets the target at `crossing`, or never."""
     trial = synthetic.make_trial(kind, repeat=repeat, factor=factor, target=TARGET)
-    row = summarize(synthetic.make_trace(trial))
+    run = summarize(synthetic.make_trace(trial))
     times = np.concatenate([[0.0], np.geomspace(budget / 1e5, budget, 200)])
     losses = 2.0 / (1.0 + 3.0 * times / (crossing or 2.0 * budget))
     target = TargetMetrics()
@@ -29,15 +29,15 @@ def make_run(kind, crossing, *, budget=4.0, repeat=0, factor=1.0, **fields):
             crossing, resolution=0.0, rule="all-workers", free_average=crossing
         )
     return replace(
-        row,
+        run,
         status="reached" if crossing else "exhausted",
         target=replace(target, **fields),
-        quality=replace(row.quality, curve=tuple(zip(times, losses, strict=True))),
+        quality=replace(run.quality, curve=tuple(zip(times, losses, strict=True))),
     )
 
 
-def draw(*rows, **options):
-    return loss.plot_loss(compare_configs(group_runs(rows)), **options)
+def draw(*runs, **options):
+    return loss.plot_loss(compare_configs(group_runs(runs)), **options)
 
 
 def marker_positions(axes, label):
@@ -97,12 +97,12 @@ def test_median_marker_counts_a_miss_as_infinite(times, median):
 @pytest.mark.parametrize("slower", [1.5, 5.0, 30.0, 300.0])
 @pytest.mark.parametrize("budget", [400.0, 1e4])
 def test_markers_are_readable_with_a_long_budget(budget, slower, repeats):
-    rows = [
+    runs = [
         make_run(kind, time, budget=budget, repeat=repeat)
         for kind, time in [("adpsgd", 1.0), ("allreduce", slower), ("dpsgd", None)]
         for repeat in range(repeats)
     ]
-    (axes,) = draw(*rows).axes
+    (axes,) = draw(*runs).axes
     first, last = (position(axes, mark) for mark in marker_positions(axes, TIME_LABEL))
     assert 0.1 < first[0] < first[0] + 0.15 < last[0] < 0.97
     assert 0.2 < first[1] < 0.5
@@ -134,14 +134,14 @@ def test_control_is_gray_in_the_background_and_does_not_extend_the_axis():
 
 
 def test_panels_have_one_time_axis():
-    rows = [make_run("allreduce", f, factor=f, budget=4 * f) for f in (1.0, 10.0)]
-    calm, slowed = draw(*rows).axes
+    runs = [make_run("allreduce", f, factor=f, budget=4 * f) for f in (1.0, 10.0)]
+    calm, slowed = draw(*runs).axes
     assert (calm.get_xlim(), calm.get_xscale()) == (slowed.get_xlim(), "symlog")
 
 
 def test_phone_layout_has_one_narrow_column():
-    rows = [make_run("allreduce", 1.0, factor=factor) for factor in (1.0, 10.0)]
-    figure = draw(*rows, phone=True)
+    runs = [make_run("allreduce", 1.0, factor=factor) for factor in (1.0, 10.0)]
+    figure = draw(*runs, phone=True)
     assert figure.axes[0].get_gridspec().get_geometry() == (2, 1)
     assert figure.get_figwidth() < 4.0
 
@@ -160,12 +160,12 @@ def test_panel_title_has_case_and_slowdown():
 
 
 def test_median_of_runs_that_stop_at_the_target_reaches_it():
-    rows = []
+    runs = []
     for repeat, crossing in enumerate((1.0, 2.0, 3.0, 4.0)):
-        row = make_run("dpsgd", crossing, budget=1.01 * crossing, repeat=repeat)
-        factors = {**row.trial.factors, "measure.stop_at_target": True}
-        rows.append(replace(row, trial=replace(row.trial, factors=factors)))
-    (axes,) = draw(*rows).axes
+        run = make_run("dpsgd", crossing, budget=1.01 * crossing, repeat=repeat)
+        factors = {**run.trial.factors, "measure.stop_at_target": True}
+        runs.append(replace(run, trial=replace(run.trial, factors=factors)))
+    (axes,) = draw(*runs).axes
     times, losses = axes.lines[0].get_data()
     assert times[-1] == pytest.approx(3.03)
     assert losses[-1] <= TARGET

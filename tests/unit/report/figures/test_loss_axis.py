@@ -32,8 +32,8 @@ def run_with_curve(kind, losses, repeat=0):
     return summarize(toy)
 
 
-def loss_axes(rows):
-    return loss.plot_loss(compare_configs(group_runs(rows))).axes[0]
+def loss_axes(runs):
+    return loss.plot_loss(compare_configs(group_runs(runs))).axes[0]
 
 
 @pytest.mark.parametrize("bad", DIVERGING)
@@ -54,11 +54,11 @@ def test_converging_run_fills_the_axis_despite_a_diverging_one(good, bad):
 
 @pytest.mark.parametrize("bad", DIVERGING)
 def test_diverging_repeat_does_not_shorten_the_median_curve(bad):
-    rows = [
+    runs = [
         run_with_curve("allreduce", CONVERGING["log"], repeat) for repeat in range(4)
     ]
-    (median,) = loss_axes([*rows, run_with_curve("allreduce", DIVERGING[bad], 4)]).lines
-    assert tuple(median.get_xydata()[-1]) == pytest.approx(rows[0].quality.curve[-1])
+    (median,) = loss_axes([*runs, run_with_curve("allreduce", DIVERGING[bad], 4)]).lines
+    assert tuple(median.get_xydata()[-1]) == pytest.approx(runs[0].quality.curve[-1])
 
 
 def test_axis_has_a_range_if_every_run_diverges():

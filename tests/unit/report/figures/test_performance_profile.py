@@ -17,9 +17,9 @@ def test_no_profile_if_the_initial_model_meets_the_target():
     trials = [
         synthetic.make_trial(kind, target=1e3) for kind in ("allreduce", "adpsgd")
     ]
-    rows = [summarize(synthetic.make_trace(trial)) for trial in trials]
-    assert {row.target.seconds for row in rows} == {0.0}
-    assert performance_profile.time_ratios(make_study(rows)) == {}
+    runs = [summarize(synthetic.make_trace(trial)) for trial in trials]
+    assert {run.target.seconds for run in runs} == {0.0}
+    assert performance_profile.time_ratios(make_study(runs)) == {}
 
 
 FACTORS = (1.0, 2.0, 5.0, 10.0)

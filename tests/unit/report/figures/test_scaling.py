@@ -9,7 +9,7 @@ from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.scaling import scaling_curves
 from dsgd_bench.report.figures import scaling
 from tests.support.runs.report_curves import make_study
-from tests.support.runs.scaling_runs import GRADIENTS, WORKERS, scaling_rows
+from tests.support.runs.scaling_runs import GRADIENTS, WORKERS, make_scaling_runs
 from tests.support.runs.scaling_runs import scaling_trace as scaling_run
 
 
@@ -23,7 +23,9 @@ def test_omits_diverging_runs():
 
 @pytest.mark.usefixtures("few_figures")
 def test_figure_has_a_line_per_worker_count_and_one_guide():
-    every = scaling_curves(scaling_rows() + scaling_rows("adpsgd", power=-0.25))
+    every = scaling_curves(
+        make_scaling_runs() + make_scaling_runs("adpsgd", power=-0.25)
+    )
     figure: Any = scaling.plot_scaling(every)
     assert len(figure.axes) == 2 * 3
     for axes in (figure.axes[0], figure.axes[1]):

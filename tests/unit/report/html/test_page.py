@@ -106,8 +106,8 @@ def test_bundle_comparison_ignores_the_figure_markup():
 
 def test_escapes_user_supplied_names():
     renamed = [
-        replace(row, trial=replace(row.trial, slowdown=MARKUP))
-        for row in make_runs((*KINDS, "independent"))
+        replace(run, trial=replace(run.trial, slowdown=MARKUP))
+        for run in make_runs((*KINDS, "independent"))
     ]
     toy = make_study(renamed, MARKUP)
     assert MARKUP in toy.verdicts[0].text

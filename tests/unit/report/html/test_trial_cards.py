@@ -14,9 +14,9 @@ from tests.support.runs.report_pages import make_runs, make_study, page_body
 
 
 def timing_entries(**fields):
-    (row,) = make_runs(["dpsgd"])
+    (run,) = make_runs(["dpsgd"])
     fields = {"seconds": 3.0, "resolution": 0.25, "free_average": 1.0} | fields
-    toy = make_study([replace(row, target=replace(row.target, **fields))])
+    toy = make_study([replace(run, target=replace(run.target, **fields))])
     (card,) = trial_cards.build_cards(toy)
     body = page_body(toy)
     assert all(f"<dt>{label}</dt><dd>{value}" in body for label, value in card.timing)

@@ -202,14 +202,14 @@ def test_warns_about_missing_rma_progress(
     verdict, thread, mode, cores, remedy, tmp_path
 ):
     synthetic.save(synthetic.make_trace(synthetic.make_trial("adpsgd")), tmp_path / "a")
-    (run,) = report.read_report(tmp_path / "a").studies[0].rows
+    (run,) = report.read_report(tmp_path / "a").studies[0].runs
     operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
     affected = SimpleNamespace(
         trial=dataclasses.replace(run.trial, factors={"compute.mode": mode}),
         progress={"thread": thread, "pairs": {"far": {"operations": operations}}},
         origin=type(run.origin).of({"placement": placements(*cores)}),
     )
-    texts = list(warnings.check_rma_progress(SimpleNamespace(rows=[run, affected])))
+    texts = list(warnings.check_rma_progress(SimpleNamespace(runs=[run, affected])))
     assert len(texts) == (remedy is not None)
     for text in texts:
         assert "In 1 of 2 asynchronous runs (AD-PSGD)" in text

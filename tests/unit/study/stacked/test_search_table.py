@@ -8,32 +8,36 @@ from dsgd_bench.config.cells.protocols import SHIPPED
 
 
 def test_no_search_is_stale():
-    assert {row.protocol for row in SHIPPED.read_searches()} == {SHIPPED.fingerprint}
-    for row in SHIPPED.read_searches():
-        assert row.rule == ALGORITHMS[row.kind].rule, row
+    assert {search.protocol for search in SHIPPED.read_searches()} == {
+        SHIPPED.fingerprint
+    }
+    for search in SHIPPED.read_searches():
+        assert search.rule == ALGORITHMS[search.kind].rule, search
 
 
 def test_equal_trainings_have_equal_settings():
     settings = defaultdict(set)
-    for row in SHIPPED.read_searches():
-        if row.kind == "allreduce" or (row.kind == "sgp" and row.ranks <= 2):
-            settings[row.ranks * row.accumulation].add(
-                (row.lr, row.momentum, row.budget)
+    for search in SHIPPED.read_searches():
+        if search.kind == "allreduce" or (search.kind == "sgp" and search.ranks <= 2):
+            settings[search.ranks * search.accumulation].add(
+                (search.lr, search.momentum, search.budget)
             )
     assert {len(values) for values in settings.values()} == {1}
 
 
 def test_only_hopeless_rows_have_no_spare_budget():
-    for row in SHIPPED.read_searches():
-        if row.epochs == math.inf:
-            assert row.kind in ("independent", "dasgd"), row
+    for search in SHIPPED.read_searches():
+        if search.epochs == math.inf:
+            assert search.kind in ("independent", "dasgd"), search
         else:
-            assert row.budget > 1.5 * row.epochs, row
+            assert search.budget > 1.5 * search.epochs, search
 
 
 def test_every_row_is_searched_on_2_to_64_ranks():
     sizes = defaultdict(set)
-    for row in SHIPPED.read_searches():
-        if row.kind != "dasgd" or row.accumulation == 1:  # see docs/how-to/sweep.md
-            sizes[row.kind, row.accumulation].add(row.ranks)
+    for search in SHIPPED.read_searches():
+        if (
+            search.kind != "dasgd" or search.accumulation == 1
+        ):  # see docs/how-to/sweep.md
+            sizes[search.kind, search.accumulation].add(search.ranks)
     assert not [form for form in sizes if not sizes[form] >= {2, 4, 8, 16, 32, 64}]

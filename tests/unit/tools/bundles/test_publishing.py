@@ -92,9 +92,9 @@ def test_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
     assert private_markers(path.read_bytes()) == set()
     assert archive.count_unfiltered(path) == 0
     assert archive.add_runs(path, original, PublishingPolicy(names=True)) == 0
-    stored = archive.read_archive(path).rows
-    assert len(compare_runs(stored, original.rows)) == 1
-    assert provenance_diff.find_differences(stored, original.rows) == {}
+    stored = archive.read_archive(path).runs
+    assert len(compare_runs(stored, original.runs)) == 1
+    assert provenance_diff.find_differences(stored, original.runs) == {}
 
 
 def test_tuning_settings_are_kept_and_the_machine_file_stays_valid():

@@ -47,9 +47,9 @@ def two_commit_archive(tmp_path):
 def test_archived_runs_round_trip_without_duplicates(two_commit_archive, tmp_path):
     first, last = run_set.read_runs(tmp_path / "a"), run_set.read_runs(tmp_path / "b")
     assert archive.add_runs(two_commit_archive, first) == 0
-    (direct,) = compare_runs(first.rows, last.rows)
+    (direct,) = compare_runs(first.runs, last.runs)
     (change,) = compare_runs(
-        archive.read_archive(two_commit_archive, ["a" * 7]).rows, last.rows
+        archive.read_archive(two_commit_archive, ["a" * 7]).runs, last.runs
     )
     assert change.comparison == direct.comparison
     assert change.to_target
@@ -59,7 +59,7 @@ def test_archived_runs_round_trip_without_duplicates(two_commit_archive, tmp_pat
 @pytest.mark.usefixtures("any_trace_is_valid")
 def test_dates_commits_and_hosts_select_runs(two_commit_archive):
     def count(*words):
-        return len(archive.read_archive(two_commit_archive, words).rows)
+        return len(archive.read_archive(two_commit_archive, words).runs)
 
     assert count() == 12
     assert count("2026-12") == 12
@@ -122,7 +122,7 @@ def test_locked_archive_times_out_with_an_error(
     other.execute("BEGIN IMMEDIATE")
     with pytest.raises(TraceError, match="is still locked by another process"):
         archive.add_runs(two_commit_archive, run_set.read_runs(tmp_path / "a"))
-    assert archive.read_archive(two_commit_archive).rows, (
+    assert archive.read_archive(two_commit_archive).runs, (
         "reading goes on until the other one is done"
     )
     other.close()
@@ -194,17 +194,17 @@ def interrupted_copy(path, statement):
 
 
 def test_released_archive_is_read_and_extended(released, new_runs):
-    before = archive.read_archive(released).rows
-    assert sorted(row.trial.algorithm for row in before) == ["allreduce", "asgd"]
+    before = archive.read_archive(released).runs
+    assert sorted(run.trial.algorithm for run in before) == ["allreduce", "asgd"]
     assert archive.add_runs(released, new_runs) == 1
-    assert len(archive.read_archive(released).rows) == 3
+    assert len(archive.read_archive(released).runs) == 3
 
 
 def test_reading_rolls_back_a_killed_writer(released):
     content = released.read_bytes()
     killed = interrupted_copy(released, "DELETE FROM run")
     assert killed.read_bytes() != content
-    assert len(archive.read_archive(killed).rows) == 2
+    assert len(archive.read_archive(killed).runs) == 2
     assert killed.read_bytes() == content
 
 

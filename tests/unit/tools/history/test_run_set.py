@@ -16,6 +16,6 @@ def test_every_trial_is_included_or_counted_as_excluded(tmp_path):
     (folders[1] / "trace.h5").write_text("no trace")
     (folders[2] / "READY").unlink()
     result = read_runs(tmp_path)
-    assert [row.trial.repeat for row in result.rows] == [3]
+    assert [run.trial.repeat for run in result.runs] == [3]
     assert (result.failed, result.invalid, result.unfinished) == (1, 1, 1)
     assert len(list(result.exclusion_messages())) == 3

@@ -20,26 +20,26 @@ REPEATS = 10
 
 def nightly_runs(day, commit, seconds, kind="allreduce", host="node1"):
     """Return one day's runs of a configuration, with times around a given value."""
-    row = summarize(synthetic.make_trace(synthetic.make_trial(kind)))
+    run = summarize(synthetic.make_trace(synthetic.make_trial(kind)))
     stream = np.random.default_rng(day)
     for repeat, noise in enumerate(stream.normal(0.0, 0.01, REPEATS)):
-        trial = replace(row.trial, id=f"{kind}{repeat}", repeat=repeat, seed=repeat)
+        trial = replace(run.trial, id=f"{kind}{repeat}", repeat=repeat, seed=repeat)
         origin = {
             "time_utc": f"2026-12-{day:02}T03:{repeat:02}:00Z",
             "host": {"name": host, "cpu": "a CPU"},
             "commit": {"hash": commit * 40},
         }
         at = TargetMetrics(seconds * (1.0 + noise))
-        yield replace(row, trial=trial, provenance=origin, target=at)
+        yield replace(run, trial=trial, provenance=origin, target=at)
 
 
 def five_nights():
     """Return five nights of runs: two share a commit, and the last two are slower."""
     nights = [("a", 1.0), ("a", 1.0), ("b", 1.0), ("c", 1.2), ("d", 1.2)]
-    rows = [
-        row for day, night in enumerate(nights, 1) for row in nightly_runs(day, *night)
+    runs = [
+        run for day, night in enumerate(nights, 1) for run in nightly_runs(day, *night)
     ]
-    return RunSet("archive.db", (*rows, *nightly_runs(3, "b", 2.0, "adpsgd")))
+    return RunSet("archive.db", (*runs, *nightly_runs(3, "b", 2.0, "adpsgd")))
 
 
 def test_one_entry_per_night_with_significant_changes_marked():
@@ -58,8 +58,8 @@ def test_one_entry_per_night_with_significant_changes_marked():
 
 
 def test_change_of_host_is_listed():
-    rows = [*nightly_runs(1, "a", 1.0), *nightly_runs(2, "b", 1.0, host="node2")]
-    (result,) = trends.select_histories(RunSet("archive.db", tuple(rows)))
+    runs = [*nightly_runs(1, "a", 1.0), *nightly_runs(2, "b", 1.0, host="node2")]
+    (result,) = trends.select_histories(RunSet("archive.db", tuple(runs)))
     assert [row[-1] for row in trends.history_table(result).cells] == [
         MISSING,
         "host.name",

@@ -1,4 +1,4 @@
-"""The rows of the sweep with the settings under which earlier releases named them.
+"""The runs of the sweep with the settings under which earlier releases named them.
 
 FOM names and CSV columns hold the settings that vary in a study. Further forms and
 other searches would thus rename the released cells, and move their columns.
@@ -24,26 +24,26 @@ from dsgd_bench.spec.own_batch import ACCUMULATION
 REFERENCE_RANKS, MAX_ACCUMULATION = 8, 4
 
 
-def list_released_subsets(rows: Sequence[RunMetrics]) -> list[Sequence[RunMetrics]]:
-    """Return the rows of each smaller study whose FOM names these rows must keep."""
-    rows = [row for row in rows if not row.trial.cell.is_per_node]
-    studies: list[Sequence[RunMetrics]] = [rows]
-    if any(row.trial.cell.addition == "plain" for row in rows):
-        studies.append(_list_named_rows(rows))
-    if any(row.trial.cell.problem for row in rows):
-        studies.append([row for row in rows if not row.trial.cell.problem])
+def list_released_subsets(runs: Sequence[RunMetrics]) -> list[Sequence[RunMetrics]]:
+    """Return the runs of each smaller study whose FOM names these runs must keep."""
+    runs = [run for run in runs if not run.trial.cell.is_per_node]
+    studies: list[Sequence[RunMetrics]] = [runs]
+    if any(run.trial.cell.addition == "plain" for run in runs):
+        studies.append(_list_named_runs(runs))
+    if any(run.trial.cell.problem for run in runs):
+        studies.append([run for run in runs if not run.trial.cell.problem])
     subsets = studies[1:]
     for study in studies:
-        first_version = list_first_version_rows(study)
-        subsets += [first_version, list_plain_rows(first_version)]
+        first_version = list_first_version_runs(study)
+        subsets += [first_version, list_plain_runs(first_version)]
     return subsets
 
 
-def _list_named_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
+def _list_named_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     """Return the algorithms as they are written, which 0.9.0 ran without forms."""
     named = []
-    for row in rows:
-        trial = row.trial
+    for run in runs:
+        trial = run.trial
         kind, *written = trial.cell.row.split(", ")
         width = communication.sixteen_bit_dtype(trial.settings)
         is_form = (
@@ -54,28 +54,28 @@ def _list_named_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
         )
         if trial.cell.addition == "plain" or not (trial.cell.row and is_form):
             plain = replace(trial, cell=CellSpec(), choice=None)
-            named.append(replace(row, trial=plain))
+            named.append(replace(run, trial=plain))
     return named
 
 
-def list_first_version_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
-    """Return the rows that version 1 of the sweep had, with its settings."""
+def list_first_version_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the runs that version 1 of the sweep had, with its settings."""
     former = []
-    for row in rows:
-        trial = row.trial
+    for run in runs:
+        trial = run.trial
         if trial.choice and not trial.choice.needs_probes:  # the form in float32
             continue
         if trial.cell.addition:
             continue
         if "protocol" not in trial.factors:
-            former.append(row)
+            former.append(run)
             continue
         is_large = PARAMETERS_KEY in trial.factors
         is_new_form = trial.facts and trial.facts.balances and not is_large
         if trial.settings.get(ACCUMULATION, 1) <= (
             1 if is_new_form else MAX_ACCUMULATION
         ):
-            former.append(replace(row, trial=_with_first_settings(trial)))
+            former.append(replace(run, trial=_with_first_settings(trial)))
     return former
 
 
@@ -113,11 +113,11 @@ def _with_first_settings(trial: TrialInfo) -> TrialInfo:
     return replace(trial, factors=factors, tuning=record, origins={}, label=label)
 
 
-def list_plain_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
-    """Return the rows of 0.8.0, which had no large messages, forms or own budgets."""
+def list_plain_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the runs of 0.8.0, which had no large messages, forms or own budgets."""
     plain = []
-    for row in rows:
-        trial, record = row.trial, row.trial.tuning
+    for run in runs:
+        trial, record = run.trial, run.trial.tuning
         if PARAMETERS_KEY in trial.factors or ACCUMULATION in trial.settings:
             continue
         if record and EPOCHS in record.chosen and EPOCHS in record.default:
@@ -125,5 +125,5 @@ def list_plain_rows(rows: Sequence[RunMetrics]) -> list[RunMetrics]:
             factors = {**trial.factors, EPOCHS: record.default[EPOCHS]}
             tuning = structs.replace(record, chosen=chosen)
             trial = replace(trial, factors=factors, tuning=tuning)
-        plain.append(replace(row, trial=trial))
+        plain.append(replace(run, trial=trial))
     return plain

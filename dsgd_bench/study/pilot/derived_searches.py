@@ -1,6 +1,6 @@
-"""The settings of every row for a user's problem, from all-reduce's and the digits'.
+"""Searches for a user's problem, derived from all-reduce's and those of the digits.
 
-A row keeps the momentum of its shipped search. Its rate and its budget keep their ratio
+Each keeps the momentum of its shipped search. Its rate and its budget keep their ratio
 to those of all-reduce with the same global batch. The ratios of the rates hold only for
 SGD; another optimizer gets all-reduce's rate, which ``optimizer.scaling`` then adapts.
 """
@@ -15,20 +15,24 @@ from dsgd_bench.config.cells.protocols import SHIPPED, Protocol, Search
 from dsgd_bench.spec.trial import OptimizerSpec
 
 
-def count_batches(row: Search) -> int:
+def count_batches(search: Search) -> int:
     """Return the number of the workers' batches in a step."""
-    return row.ranks * row.accumulation
+    return search.ranks * search.accumulation
 
 
-def find_nearest(rows: Iterable[Search], batches: int) -> Search:
-    """Return the row with the nearest global batch."""
-    return min(rows, key=lambda row: abs(math.log(count_batches(row) / batches)))
+def find_nearest(searches: Iterable[Search], batches: int) -> Search:
+    """Return the search with the nearest global batch."""
+    return min(
+        searches, key=lambda search: abs(math.log(count_batches(search) / batches))
+    )
 
 
 def find_shipped_baseline(batches: int, protocol: Protocol = SHIPPED) -> Search:
     """Return all-reduce's shipped search with the nearest global batch."""
-    rows = (row for row in protocol.read_searches() if row.kind == BASELINE)
-    return find_nearest(rows, batches)
+    searches = (
+        search for search in protocol.read_searches() if search.kind == BASELINE
+    )
+    return find_nearest(searches, batches)
 
 
 def find_momentum(batches: int, optimizer: OptimizerSpec, protocol: Protocol) -> float:
@@ -38,10 +42,10 @@ def find_momentum(batches: int, optimizer: OptimizerSpec, protocol: Protocol) ->
     return find_shipped_baseline(batches, protocol).momentum
 
 
-def match_baseline(row: Search, baselines: Sequence[Search]) -> float:
-    """Return the rate at which a row has all-reduce's lr / (1 - momentum)."""
-    baseline = find_nearest(baselines, count_batches(row))
-    return baseline.lr * (1 - row.momentum) / (1 - baseline.momentum)
+def match_baseline(search: Search, baselines: Sequence[Search]) -> float:
+    """Return the rate at which a search has all-reduce's lr / (1 - momentum)."""
+    baseline = find_nearest(baselines, count_batches(search))
+    return baseline.lr * (1 - search.momentum) / (1 - baseline.momentum)
 
 
 def guess_baseline(
@@ -63,7 +67,7 @@ def derive(
     optimizer: OptimizerSpec,
     protocol: Protocol,
 ) -> Search:
-    """Return a shipped row for the problem on which all-reduce was `searched`."""
+    """Return a shipped search for the problem on which all-reduce was `searched`."""
     own = find_nearest(searched, count_batches(shipped))
     digits = find_shipped_baseline(count_batches(own), protocol)
     if optimizer.kind == "sgd":

@@ -14,7 +14,13 @@ from dsgd_bench.config.cells import problem_parts
 from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.pilot import baseline, derived_rows, duration, other_rows, rules
+from dsgd_bench.study.pilot import (
+    baseline,
+    derived_searches,
+    duration,
+    other_searches,
+    rules,
+)
 from dsgd_bench.study.pilot.calibration import calibrate, find_record
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
@@ -40,8 +46,11 @@ def limits(monkeypatch):
     stable_rates = {}
 
     def search(*_, **__):
-        rows = map(derived_rows.find_shipped_baseline, (8, 16, 32, 64))
-        halved = [structs.replace(row, lr=row.lr / 2, protocol="") for row in rows]
+        searches = map(derived_searches.find_shipped_baseline, (8, 16, 32, 64))
+        halved = [
+            structs.replace(search, lr=search.lr / 2, protocol="")
+            for search in searches
+        ]
         return baseline.Baseline(0.5, halved)
 
     def simulate(trial, runs, **_):
@@ -54,7 +63,7 @@ def limits(monkeypatch):
         return curves
 
     monkeypatch.setattr(baseline, "search_baseline", search)
-    monkeypatch.setattr(other_rows, "train", simulate)
+    monkeypatch.setattr(other_searches, "train", simulate)
     return stable_rates
 
 
@@ -110,7 +119,7 @@ def test_a_faster_rate_is_taken_up_to_the_checked_size_unless_a_seed_misses(
             curve.add(0.1 / run.lr, 0.5, 0.001 * (misses and run is runs[-1]))
         return curves
 
-    monkeypatch.setattr(other_rows, "train", simulate)
+    monkeypatch.setattr(other_searches, "train", simulate)
     changes = *SMALL, "study.ranks=8,16", "algorithm.kind=dasgd"
     digits = {t.ranks: t.optimizer.lr for t in read_study("sweep", changes).trials}
     for trial in calibrated(OWN, *changes).trials:
@@ -123,11 +132,14 @@ def test_a_faster_rate_is_taken_up_to_the_checked_size_unless_a_seed_misses(
 @pytest.mark.ci
 def test_forms_follow_the_samples_of_the_pilot_and_not_of_the_digits(monkeypatch):
     def search(*_, **__):  # a larger batch saves no step
-        rows = {n: derived_rows.find_shipped_baseline(n) for n in (8, 16, 32, 64)}
-        rows = [
-            structs.replace(rows[n], epochs=n / 8, budget=n, protocol="") for n in rows
+        searches = {
+            n: derived_searches.find_shipped_baseline(n) for n in (8, 16, 32, 64)
+        }
+        searches = [
+            structs.replace(searches[n], epochs=n / 8, budget=n, protocol="")
+            for n in searches
         ]
-        return baseline.Baseline(0.5, rows)
+        return baseline.Baseline(0.5, searches)
 
     def list_forms(kind, probe):
         changes = (
@@ -151,7 +163,7 @@ def test_forms_follow_the_samples_of_the_pilot_and_not_of_the_digits(monkeypatch
 def test_a_rate_below_one_that_diverges_is_checked_on_more_seeds(monkeypatch):
     changes = *SMALL, "algorithm.kind=dasgd"
     derived = read_study("sweep", changes).trials[0].optimizer.lr / 2
-    late_seed = FIRST_SEARCH_SEED + other_rows.CHECKED_SEEDS
+    late_seed = FIRST_SEARCH_SEED + other_searches.CHECKED_SEEDS
 
     def simulate(_, runs, **__):
         curves = [Curve([0.0], [1.0], [0.5]) for _ in runs]
@@ -160,7 +172,7 @@ def test_a_rate_below_one_that_diverges_is_checked_on_more_seeds(monkeypatch):
             curve.add(1.0, 0.5 if run.lr < limit else math.nan, 0.0)
         return curves
 
-    monkeypatch.setattr(other_rows, "train", simulate)
+    monkeypatch.setattr(other_searches, "train", simulate)
     (trial,) = calibrated(OWN, *changes).trials
     assert trial.optimizer.lr == pytest.approx(derived / 2, 0.01)
 
@@ -193,7 +205,7 @@ def test_adam_gets_the_rate_of_all_reduce_and_no_momentum():
         ("algorithm.optimizer.momentum", "optimizer.momentum"),
     ],
 )
-def test_no_row_replaces_a_written_value(key, stored, monkeypatch):
+def test_no_search_replaces_a_written_value(key, stored, monkeypatch):
     monkeypatch.setattr(rules, "choose", lambda *_, **__: rules.Choice(0.1, 0.5))
     trials = calibrated(OWN, *SMALL, f"{key}=0.7").trials
     assert {trial.flat()[stored] for trial in trials} == {0.7}
@@ -296,12 +308,12 @@ def test_a_plug_in_copy_of_ad_psgd_needs_as_few_epochs():
     (line,) = lines
     assert "searching the learning rates of" in line
     assert "; about " in line
-    (row,) = find_record(read_study("sweep", changes), Path("results")).searches
+    (search,) = find_record(read_study("sweep", changes), Path("results")).searches
     (shipped,) = (
         r for r in SHIPPED.read_searches() if (r.kind, r.ranks) == ("adpsgd", 8)
     )
-    assert row.epochs == pytest.approx(shipped.epochs, rel=0.15)
-    assert (trial.optimizer.lr, trial.origins["rate"]) == (row.lr, "searched")
+    assert search.epochs == pytest.approx(shipped.epochs, rel=0.15)
+    assert (trial.optimizer.lr, trial.origins["rate"]) == (search.lr, "searched")
 
 
 @pytest.fixture
@@ -317,8 +329,8 @@ def searched_losses(monkeypatch):
             curve.add(epochs, 0.5, epochs / 100 if trial.ranks == 4 else 0.0)
         return curves
 
-    monkeypatch.setattr(other_rows, "train", simulate)
-    monkeypatch.setattr(other_rows, "check_mixing", lambda *_: True)
+    monkeypatch.setattr(other_searches, "train", simulate)
+    monkeypatch.setattr(other_searches, "check_mixing", lambda *_: True)
     return losses
 
 
@@ -377,8 +389,8 @@ def test_the_estimate_counts_a_search_only_for_an_added_algorithm(
     def record(task):
         tasks.append(task)
 
-    monkeypatch.setattr(other_rows.RowTask, "estimate_seconds", record)
+    monkeypatch.setattr(other_searches.SearchTask, "estimate_seconds", record)
     study = read_study("sweep", [OWN, *SMALL, f"algorithm.kind=adpsgd,{added}"])
     duration.estimate_seconds(study, PilotSetup(Path("results")))
-    assert {task.row.kind for task in tasks} == {"adpsgd", added}
-    assert [task.row.kind for task in tasks if task.is_search] == searched
+    assert {task.search.kind for task in tasks} == {"adpsgd", added}
+    assert [task.search.kind for task in tasks if task.is_search] == searched

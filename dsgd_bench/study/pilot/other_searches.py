@@ -5,10 +5,10 @@ limits the rate more than staleness does, the digits' ratio is too cautious, so 
 check also tries the next higher rate, up to all-reduce's lr / (1 - momentum).
 
 An algorithm without shipped searches is searched like them. Each result has its own
-record, so that adding a row to a study changes no other row.
+record, so that adding an algorithm to a study changes no other search.
 
 On the digits, that search has the protocol's target, whichever target the study writes.
-If it misses the target, the row is untuned.
+If it misses the target, the algorithm is untuned.
 """
 
 import math
@@ -24,7 +24,7 @@ from dsgd_bench.config.cells.protocols import SMALL_RATIO, Protocol, Search, fin
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.own_batch import ACCUMULATION
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, Study, Trial
-from dsgd_bench.study.pilot import derived_rows
+from dsgd_bench.study.pilot import derived_searches
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.stacked import grid_search
 from dsgd_bench.study.stacked.curves import Curve
@@ -48,18 +48,18 @@ START_RATE_FACTOR, BUDGET_FACTORS = 0.7, (1.5, 4.0)
 
 
 @dataclass(frozen=True)
-class RowTask:
-    """A row with provisional settings, its trial, and the limit of a checked rate."""
+class SearchTask:
+    """A provisional search, its trial, and the limit of a checked rate."""
 
     runs: PilotRuns
-    row: Search
+    search: Search
     trial: Trial
     highest_lr: float = 0.0
 
     @property
     def is_search(self) -> bool:
-        """Whether the row is an added algorithm's, and not a derived one."""
-        return bool(self.row.protocol)
+        """Whether the search is an added algorithm's, and not a derived one."""
+        return bool(self.search.protocol)
 
     def estimate_seconds(self) -> float | None:
         """Return the typical CPU time."""
@@ -70,16 +70,16 @@ class RowTask:
         return self.runs.estimate_stacks(self.trial, simulations, runs)
 
     def run(self) -> Search:
-        """Return the row with its final settings."""
+        """Return the search with its final settings."""
         result, budget = self._search() if self.is_search else self._check()
         if result.best.median < math.inf:
             budget = max(budget, result.best.budget)
-        row = self.row
+        search = self.search
         found = self.runs.summarize(
-            row.kind, row.ranks, row.accumulation, result, budget
+            search.kind, search.ranks, search.accumulation, result, budget
         )
         return structs.replace(
-            found, transfer_ratio=row.transfer_ratio, protocol=row.protocol
+            found, transfer_ratio=search.transfer_ratio, protocol=search.protocol
         )
 
     @property
@@ -91,7 +91,7 @@ class RowTask:
 
         A rate gets twice the seeds unless the next higher one is known to be stable.
         """
-        lr, momentum = self.row.lr, self.row.momentum
+        lr, momentum = self.search.lr, self.search.momentum
         may_raise = self.runs.is_stacked and self.highest_lr >= MIN_RAISE * lr
         higher = min(grid_search.RATE_RATIO * lr, self.highest_lr)
         rates = [lr, higher] if may_raise else [lr]
@@ -101,7 +101,7 @@ class RowTask:
             return _find_end_of_check(curves[: len(seeds)])
 
         runs = [RunSettings(rate, momentum, seed) for rate in rates for seed in seeds]
-        simulate = partial(train, self.trial, expected=self.row.epochs)
+        simulate = partial(train, self.trial, expected=self.search.epochs)
         curves = iter(simulate(runs, find_end=find_end))
         outcomes = [
             Outcome(rate, momentum, [next(curves) for _ in seeds]) for rate in rates
@@ -118,11 +118,11 @@ class RowTask:
             best = min([best, *outcomes[-HALVINGS:]], key=_count_failures)
         elif math.inf not in raised.crossings and raised.score < best.score - MIN_GAIN:
             best = raised
-        budget = self.row.budget * (2 if best.median == math.inf else 1)
+        budget = self.search.budget * (2 if best.median == math.inf else 1)
         return GridResult(best, outcomes, at_edge=False), budget
 
     def _search(self) -> tuple[GridResult, float]:
-        start = self.row.lr, self.row.momentum
+        start = self.search.lr, self.search.momentum
         seeds = self.runs.list_seeds(8 if self._is_stacked else 2, 2)
         split = math.ceil(len(seeds) / 4)
         momenta = grid_search.MOMENTA if self.trial.optimizer.kind == "sgd" else (0.0,)
@@ -130,7 +130,7 @@ class RowTask:
             self.trial, RunSettings(start[0] / 4, start[1], seeds[0])
         )
         for factor in BUDGET_FACTORS:
-            budget = self.row.budget * factor / BUDGET_FACTORS[0]
+            budget = self.search.budget * factor / BUDGET_FACTORS[0]
             trial = structs.replace(self.trial, budget=BudgetSpec(epochs=budget))
             simulate = partial(train, trial, may_mix=may_mix)
             result = grid_search.search_grid(
@@ -157,36 +157,46 @@ def _count_failures(outcome: Outcome) -> tuple[int, int]:
 
 def list_tasks(
     study: Study, runs: PilotRuns, derived: Sequence[Search]
-) -> list[RowTask]:
-    """Return the checks and searches for a study; the digits have no `derived` rows."""
+) -> list[SearchTask]:
+    """Return the checks and searches for a study; `derived` is empty for the digits."""
     protocol = runs.protocol
     baselines = [r for r in derived or protocol.read_searches() if r.kind == BASELINE]
     tasks = {}
     for trial in open_forms.unfold(study.trials):
-        if not searches.takes_pilot_row(trial, runs.reference.optimizer.kind):
+        if not searches.takes_pilot_search(trial, runs.reference.optimizer.kind):
             continue
         if searches.is_added(trial):
-            row, algorithm = _guess_added_row(trial, baselines), without_form(trial)
+            search, algorithm = (
+                _guess_added_search(trial, baselines),
+                without_form(trial),
+            )
         else:
             nearest = searches.find_search(trial, protocol, derived)
-            if not (nearest and (checked := find_checked_row(nearest, derived))):
+            if not (nearest and (checked := find_checked_search(nearest, derived))):
                 continue
-            row, algorithm = checked, build_algorithm(checked.kind, protocol)
-        if row not in tasks and row.ranks * trial.rank_batch <= runs.problem.samples:
-            highest_lr = derived_rows.match_baseline(row, baselines)
-            tasks[row] = RowTask(runs, row, runs.build_row(row, algorithm), highest_lr)
+            search, algorithm = checked, build_algorithm(checked.kind, protocol)
+        if (
+            search not in tasks
+            and search.ranks * trial.rank_batch <= runs.problem.samples
+        ):
+            highest_lr = derived_searches.match_baseline(search, baselines)
+            tasks[search] = SearchTask(
+                runs, search, runs.build_from_search(search, algorithm), highest_lr
+            )
     return list(tasks.values())
 
 
-def find_checked_row(row: Search, derived: Sequence[Search]) -> Search | None:
-    """Return the row whose check holds for `row`, if it needs one."""
-    facts = ALGORITHMS[row.kind]
-    if row.kind == BASELINE or facts.control or row.ranks <= 2:
+def find_checked_search(search: Search, derived: Sequence[Search]) -> Search | None:
+    """Return the search whose check holds for `search`, if it needs one."""
+    facts = ALGORITHMS[search.kind]
+    if search.kind == BASELINE or facts.control or search.ranks <= 2:
         return None
-    own = [other for other in derived if other.kind == row.kind]
+    own = [other for other in derived if other.kind == search.kind]
     has_plain_form = any(other.ranks == 1 for other in own)
     is_plain = (
-        has_plain_form and row.accumulation == 1 and row.transfer_ratio <= SMALL_RATIO
+        has_plain_form
+        and search.accumulation == 1
+        and search.transfer_ratio <= SMALL_RATIO
     )
     form = CHECKED_RANKS, 1 if is_plain else CHECKED_ACCUMULATION
     matching = [other for other in own if (other.ranks, other.accumulation) == form]
@@ -198,30 +208,35 @@ def find_checked_row(row: Search, derived: Sequence[Search]) -> Search | None:
 def apply_checks(
     derived: Sequence[Search], results: dict[Search, Search]
 ) -> list[Search]:
-    """Return the rows with the factors by which checks changed rates and budgets.
+    """Return the searches with the factors by which checks changed rates and budgets.
 
     A raise holds only up to the checked size and accumulation.
     """
-    rows, baselines = [], [row for row in derived if row.kind == BASELINE]
-    for row in derived:
-        lr, budget = row.lr, row.budget
-        if (before := find_checked_row(row, derived)) and before in results:
+    corrected, baselines = [], [search for search in derived if search.kind == BASELINE]
+    for search in derived:
+        lr, budget = search.lr, search.budget
+        if (before := find_checked_search(search, derived)) and before in results:
             limit = lr
-            if row.ranks <= before.ranks and row.accumulation <= before.accumulation:
-                limit = max(lr, derived_rows.match_baseline(row, baselines))
+            if (
+                search.ranks <= before.ranks
+                and search.accumulation <= before.accumulation
+            ):
+                limit = max(lr, derived_searches.match_baseline(search, baselines))
             lr = min(limit, lr * results[before].lr / before.lr)
             budget *= results[before].budget / before.budget
-        rows.append(structs.replace(row, lr=lr, budget=budget))
-    return rows
+        corrected.append(structs.replace(search, lr=lr, budget=budget))
+    return corrected
 
 
-def _guess_added_row(trial: Trial, baselines: Sequence[Search]) -> Search:
+def _guess_added_search(trial: Trial, baselines: Sequence[Search]) -> Search:
     ranks, count = min(trial.ranks, MAX_SEARCHED_RANKS), trial.compute.accumulation
     if find_for(trial).has_formula:
         ranks = min(trial.ranks, MAX_DILUTED_RANKS)
-        baseline = formula.derive_row(trial, BASELINE, ranks, count)
+        baseline = formula.derive_at_size(trial, BASELINE, ranks, count)
     else:
-        baseline = derived_rows.find_nearest(baselines, ranks * trial.step_rank_batches)
+        baseline = derived_searches.find_nearest(
+            baselines, ranks * trial.step_rank_batches
+        )
     ratio = SMALL_RATIO
     if trial.compute.parameters:
         ratio = searches.ASSUMED_RATIOS.get(count, searches.SLOWEST_RATIO)

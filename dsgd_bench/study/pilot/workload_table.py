@@ -1,7 +1,7 @@
-"""The rows of a workload: derived from all-reduce, and corrected where they are used.
+"""A workload's table of searches: derived from all-reduce, and corrected where used.
 
 All-reduce is searched at every doubling of the reference's global batch that the study
-needs. Every other row is first derived from it. Up to 8 ranks, one run checks that
+needs. Every other search is first derived from it. Up to 8 ranks, one run checks that
 rate. Above, a search at the largest size corrects it, and the sizes between get a part
 of the correction. An algorithm without shipped searches is searched at any size.
 
@@ -24,13 +24,18 @@ from dsgd_bench.config.cells import forms, open_forms, searches
 from dsgd_bench.config.cells.protocols import SMALL_RATIO, Search
 from dsgd_bench.spec.trial import AlgorithmSpec, Study, Trial
 from dsgd_bench.study import plan
-from dsgd_bench.study.pilot import derived_rows, other_rows, record, workload_search
-from dsgd_bench.study.pilot.derived_rows import count_batches
-from dsgd_bench.study.pilot.other_rows import CHECKED_ACCUMULATION, CHECKED_RANKS
+from dsgd_bench.study.pilot import (
+    derived_searches,
+    other_searches,
+    record,
+    workload_search,
+)
+from dsgd_bench.study.pilot.derived_searches import count_batches
+from dsgd_bench.study.pilot.other_searches import CHECKED_ACCUMULATION, CHECKED_RANKS
 from dsgd_bench.study.pilot.runs import PilotRuns
 
 DOUBLINGS = (1, 2, 4, 8, 16, 32, 64)
-"""The sizes and accumulations that get a row, besides those of the study's trials."""
+"""The sizes and accumulations in the table, besides those of the study's trials."""
 
 SEARCHED_ACCUMULATION = 2
 """The accumulation at which a form for large messages is searched."""
@@ -38,20 +43,22 @@ SEARCHED_ACCUMULATION = 2
 
 @dataclass(frozen=True)
 class RateTask:
-    """The search or the check of a row with provisional settings, and its record."""
+    """A search with provisional settings that is to be run or checked; its record."""
 
     runs: PilotRuns
-    row: Search
+    search: Search
     trial: Trial
     path: Path
     is_search: bool = True
 
     def run(self) -> Search:
-        """Return the row with its final settings."""
+        """Return the search with its final settings."""
         if not self.is_search:
-            return workload_search.check_row(self.runs, self.row, self.trial)
-        grows = self.row.kind == BASELINE
-        return workload_search.search_row(self.runs, self.row, self.trial, grows=grows)
+            return workload_search.check_search(self.runs, self.search, self.trial)
+        grows = self.search.kind == BASELINE
+        return workload_search.run_search(
+            self.runs, self.search, self.trial, grows=grows
+        )
 
 
 Settle = Callable[[RateTask], Search | None]
@@ -59,7 +66,7 @@ Settle = Callable[[RateTask], Search | None]
 
 
 class Form(NamedTuple):
-    """The rows that share a correction; `settings` is their `Search.protocol`."""
+    """The searches that share a correction; `settings` is their `Search.protocol`."""
 
     kind: str
     settings: str
@@ -67,28 +74,28 @@ class Form(NamedTuple):
     is_search: bool
 
 
-def derive_rows(
+def derive_searches(
     study: Study, runs: PilotRuns, first: Search, folder: Path, settle: Settle
 ) -> list[Search]:
-    """Return all rows of a study, given all-reduce's `first` on the reference size."""
+    """Return a study's searches, given all-reduce's `first` on the reference size."""
     kind, most = runs.reference.optimizer.kind, runs.largest_size
     trials = [
         trial
         for trial in open_forms.unfold(study.trials)
-        if searches.takes_pilot_row(trial, kind) and trial.mpi_ranks <= most
+        if searches.takes_pilot_search(trial, kind) and trial.mpi_ranks <= most
     ]
-    pilot = _RowPilot(runs, trials, folder, settle, [first])
+    pilot = _SearchPilot(runs, trials, folder, settle, [first])
     batches = _count_most_batches(study, trials)
     # The runs on few ranks come first, because `submit` gives them a smaller job.
     pilot.search_baselines(min(batches, runs.most_narrow_batches))
     pilot.settle_rivals(is_search=False)
     pilot.search_baselines(batches)
     pilot.settle_rivals(is_search=True)
-    return pilot.list_rows()
+    return pilot.list_searches()
 
 
 def _count_most_batches(study: Study, trials: Sequence[Trial]) -> int:
-    """Return the largest global batch; the rows may select other accumulations."""
+    """Return the largest global batch; the searches may select other accumulations."""
     options, batches = forms.read_options(study.tables), [1]
     for trial in trials:
         count = trial.compute.accumulation
@@ -99,8 +106,8 @@ def _count_most_batches(study: Study, trials: Sequence[Trial]) -> int:
 
 
 @dataclass
-class _RowPilot:
-    """The state of `derive_rows`; `baselines` are all-reduce's searches so far."""
+class _SearchPilot:
+    """The state of `derive_searches`; `baselines` are all-reduce's searches so far."""
 
     runs: PilotRuns
     trials: Sequence[Trial]
@@ -118,9 +125,11 @@ class _RowPilot:
         runs = self.runs
         while math.sqrt(2) * count_batches(self.baselines[-1]) < most_batches:
             batches = 2 * count_batches(self.baselines[-1])
-            row = self._derive(BASELINE, "", 1, batches, 0.0)
+            search = self._derive(BASELINE, "", 1, batches, 0.0)
             trial, path = runs.build_baseline(batches), self._locate(BASELINE)
-            self.baselines.append(self.settle(RateTask(runs, row, trial, path)) or row)
+            self.baselines.append(
+                self.settle(RateTask(runs, search, trial, path)) or search
+            )
 
     def settle_rivals(self, *, is_search: bool) -> None:
         """Search or check each form at its largest size, unless a larger one was."""
@@ -136,45 +145,49 @@ class _RowPilot:
             if is_open and (result := self.settle(self._build_task(form, trial))):
                 results.append(result)
 
-    def list_rows(self) -> list[Search]:
-        """Return a row for each algorithm, size, accumulation and transfer ratio."""
+    def list_searches(self) -> list[Search]:
+        """Return a search for each algorithm, size, accumulation and transfer ratio."""
         cells = {(trial.ranks, trial.step_rank_batches) for trial in self.trials}
         cells.update(product(DOUBLINGS, DOUBLINGS[:-1]))
         batches = sorted({ranks * count for ranks, count in cells})
-        rows = [self._derive(BASELINE, "", 1, count, 0.0) for count in batches]
+        table = [self._derive(BASELINE, "", 1, count, 0.0) for count in batches]
         for kind, settings in sorted(set(map(_identify, self.trials))):
             for ranks, count in sorted(cells) if kind != BASELINE else ():
                 for ratio in self._list_ratios(kind, settings, count):
-                    row = self._derive(kind, settings, ranks, count, ratio)
-                    rows.append(self._correct(row))
-        return rows
+                    search = self._derive(kind, settings, ranks, count, ratio)
+                    table.append(self._correct(search))
+        return table
 
     def _list_sources(self, kind: str, settings: str) -> list[Search]:
-        """Return an algorithm's shipped rows; an added one gets all-reduce's."""
+        """Return an algorithm's shipped searches; an added one gets all-reduce's."""
         if not settings:
-            return [row for row in self._table if row.kind == kind]
+            return [search for search in self._table if search.kind == kind]
         ratios = [SMALL_RATIO]
         if not ALGORITHMS[kind].synchronous:
             ratios.append(searches.ASSUMED_RATIOS[SEARCHED_ACCUMULATION])
         return [
-            structs.replace(row, kind=kind, transfer_ratio=ratio)
-            for row, ratio in product(self._list_sources(BASELINE, ""), ratios)
+            structs.replace(search, kind=kind, transfer_ratio=ratio)
+            for search, ratio in product(self._list_sources(BASELINE, ""), ratios)
         ]
 
     def _list_ratios(self, kind: str, settings: str, count: int) -> list[float]:
         sources = self._list_sources(kind, settings)
-        fitting = [row for row in sources if row.accumulation == count] or sources
-        return sorted({row.transfer_ratio for row in fitting})
+        fitting = [
+            search for search in sources if search.accumulation == count
+        ] or sources
+        return sorted({search.transfer_ratio for search in fitting})
 
     def _derive(
         self, kind: str, settings: str, ranks: int, count: int, ratio: float
     ) -> Search:
-        """Return a row before its correction, from the nearest shipped one."""
+        """Return a search before its correction, from the nearest shipped one."""
         sources = self._list_sources(kind, settings)
-        sources = [row for row in sources if row.transfer_ratio == ratio]
+        sources = [search for search in sources if search.transfer_ratio == ratio]
         if kind != BASELINE and not settings:
-            sources = [row for row in sources if row.accumulation == count] or sources
-        shipped = derived_rows.find_nearest(sources, ranks * count)
+            sources = [
+                search for search in sources if search.accumulation == count
+            ] or sources
+        shipped = derived_searches.find_nearest(sources, ranks * count)
         growth = ranks * count / count_batches(shipped)
         resized = structs.replace(
             shipped,
@@ -185,44 +198,52 @@ class _RowPilot:
             budget=shipped.budget * max(growth, 1),
         )
         optimizer, protocol = self.runs.reference.optimizer, self.runs.protocol
-        row = derived_rows.derive(resized, self.baselines, optimizer, protocol)
+        search = derived_searches.derive(resized, self.baselines, optimizer, protocol)
         if not settings:
-            return row
+            return search
         return structs.replace(
-            row,
-            lr=other_rows.START_RATE_FACTOR * row.lr,
-            budget=other_rows.BUDGET_FACTORS[0] * row.budget,
+            search,
+            lr=other_searches.START_RATE_FACTOR * search.lr,
+            budget=other_searches.BUDGET_FACTORS[0] * search.budget,
             protocol=settings,
         )
 
-    def _classify(self, row: Search) -> Form | None:
-        """Return the form of a row, unless it needs no correction."""
-        facts = ALGORITHMS[row.kind]
-        if row.kind == BASELINE or facts.control:
+    def _classify(self, search: Search) -> Form | None:
+        """Return the form of a search, unless it needs no correction."""
+        facts = ALGORITHMS[search.kind]
+        if search.kind == BASELINE or facts.control:
             return None
-        is_search = bool(row.protocol) or row.ranks > CHECKED_RANKS
-        is_large = row.transfer_ratio > SMALL_RATIO or not self._has_plain_form(row)
-        is_large |= row.accumulation > 1 and not is_search
-        if row.ranks <= 2 and not is_search:
+        is_search = bool(search.protocol) or search.ranks > CHECKED_RANKS
+        is_large = search.transfer_ratio > SMALL_RATIO or not self._has_plain_form(
+            search
+        )
+        is_large |= search.accumulation > 1 and not is_search
+        if search.ranks <= 2 and not is_search:
             return None
-        return Form(row.kind, row.protocol, is_large, is_search)
+        return Form(search.kind, search.protocol, is_large, is_search)
 
-    def _has_plain_form(self, row: Search) -> bool:
-        return any(x.ranks == 1 for x in self._list_sources(row.kind, row.protocol))
+    def _has_plain_form(self, search: Search) -> bool:
+        return any(
+            x.ranks == 1 for x in self._list_sources(search.kind, search.protocol)
+        )
 
     def _find_form(self, trial: Trial) -> Form | None:
         kind, settings = _identify(trial)
         if kind == BASELINE or trial.cell.is_per_node:
             return None
         count = trial.step_rank_batches
-        rows = [
+        candidates = [
             self._derive(kind, settings, trial.ranks, count, ratio)
             for ratio in self._list_ratios(kind, settings, count)
         ]
         # The simulator's or the machine's links are not known yet.
         is_large = trial.cell.table == "large_messages" or trial.slowdown.links.label
-        row = rows[-1] if is_large else searches.find_pilot_row(trial, rows)
-        return self._classify(row) if row else None
+        search = (
+            candidates[-1]
+            if is_large
+            else searches.find_pilot_search(trial, candidates)
+        )
+        return self._classify(search) if search else None
 
     def _build_task(self, form: Form, trial: Trial) -> RateTask:
         count = 1
@@ -231,49 +252,53 @@ class _RowPilot:
         if not forms.choose_accumulations(self.runs.tables):
             count = trial.compute.accumulation
         count *= trial.ranks_per_worker
-        rows = [
+        candidates = [
             self._derive(form.kind, form.settings, trial.ranks, count, ratio)
             for ratio in self._list_ratios(form.kind, form.settings, count)
         ]
-        reaching = [row for row in rows if row.epochs < math.inf] or rows[:1]
-        row = reaching[-1] if form.is_large else rows[0]
+        reaching = [
+            search for search in candidates if search.epochs < math.inf
+        ] or candidates[:1]
+        search = reaching[-1] if form.is_large else candidates[0]
         if trial.origins["budget"] == "written":
             steps = plan.estimate_cost(trial).max_steps or 0
             epochs = steps * trial.ranks * trial.step_batch / self.runs.problem.samples
-            row = structs.replace(row, budget=epochs or row.budget)
-        built = self.runs.build_row(row, self._build_algorithm(form, trial), trial)
-        return RateTask(self.runs, row, built, self._locate(*form), form.is_search)
+            search = structs.replace(search, budget=epochs or search.budget)
+        built = self.runs.build_from_search(
+            search, self._build_algorithm(form, trial), trial
+        )
+        return RateTask(self.runs, search, built, self._locate(*form), form.is_search)
 
     def _build_algorithm(self, form: Form, trial: Trial) -> AlgorithmSpec:
         if form.settings:
-            return other_rows.without_form(trial)
-        return other_rows.build_algorithm(form.kind, self.runs.protocol)
+            return other_searches.without_form(trial)
+        return other_searches.build_algorithm(form.kind, self.runs.protocol)
 
-    def _correct(self, row: Search) -> Search:
-        """Return a row with the factors by which its form's results differ."""
-        form = self._classify(row)
+    def _correct(self, search: Search) -> Search:
+        """Return a search with the factors by which its form's results differ."""
+        form = self._classify(search)
         results = self._read_results(form) if form else []
         if form and not form.is_search:
-            results = [result for result in results if result.ranks >= row.ranks][:1]
+            results = [result for result in results if result.ranks >= search.ranks][:1]
         if not (form and results):
-            return row
+            return search
         sizes, rates, budgets = [], [], []
         if form.is_search and not form.settings:
             sizes, rates, budgets = [CHECKED_RANKS], [1.0], [1.0]
         for result in results:
             cell = result.ranks, result.accumulation, result.transfer_ratio
-            before = self._derive(row.kind, row.protocol, *cell)
+            before = self._derive(search.kind, search.protocol, *cell)
             sizes.append(result.ranks)
             rates.append(result.lr / before.lr)
             budgets.append(max(1.0, result.budget / before.budget))
 
         def interpolate(factors: list[float]) -> float:
             logarithms = np.log(sizes), np.log(factors)
-            return math.exp(np.interp(math.log(row.ranks), *logarithms))
+            return math.exp(np.interp(math.log(search.ranks), *logarithms))
 
-        lr, growth = row.lr * interpolate(rates), interpolate(budgets)
+        lr, growth = search.lr * interpolate(rates), interpolate(budgets)
         return structs.replace(
-            row, lr=lr, budget=row.budget * growth, epochs=row.epochs * growth
+            search, lr=lr, budget=search.budget * growth, epochs=search.epochs * growth
         )
 
     def _read_results(self, form: Form) -> list[Search]:
@@ -291,7 +316,7 @@ class _RowPilot:
 
 
 def _identify(trial: Trial) -> tuple[str, str]:
-    """Return the kind of a trial's rows, and the settings of an added algorithm."""
+    """Return the kind of a trial's searches, and the settings of an added algorithm."""
     if searches.is_added(trial):
         return trial.algorithm.kind, searches.identify_settings(trial)
-    return searches.find_row_kind(trial), ""
+    return searches.find_search_kind(trial), ""

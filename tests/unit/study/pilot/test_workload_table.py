@@ -1,4 +1,4 @@
-"""The searches of a workload's pilot, and the rows that follow from them."""
+"""The searches of a workload's pilot, and the table that follows from them."""
 
 import math
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_study
-from dsgd_bench.study.pilot import record, workload_rows, workload_search
+from dsgd_bench.study.pilot import record, workload_search, workload_table
 from dsgd_bench.study.pilot.calibration import apply_record
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
@@ -21,22 +21,28 @@ def pilot(tmp_path):
     tasks = []
 
     def settle(task):
-        tasks.append((task.row.kind, task.row.ranks * task.row.accumulation))
-        is_rival = task.is_search and task.row.kind != "allreduce"
-        row = structs.replace(task.row, lr=task.row.lr / (4 if is_rival else 1))
+        tasks.append((task.search.kind, task.search.ranks * task.search.accumulation))
+        is_rival = task.is_search and task.search.kind != "allreduce"
+        search = structs.replace(
+            task.search, lr=task.search.lr / (4 if is_rival else 1)
+        )
         stored = record.read(task.path)
-        rows = (*(stored.searches if stored else ()), row)
+        searches = (*(stored.searches if stored else ()), search)
         task.path.parent.mkdir(exist_ok=True)
-        record.write(task.path, PilotRecord(None, None, None, searches=rows))
-        return row
+        record.write(task.path, PilotRecord(None, None, None, searches=searches))
+        return search
 
     def find_rates(ranks, kind="sgp"):
         changes = f"study.ranks={ranks}", f"algorithm.kind={kind}"
         study = read_study("sweep", [*STUDY, *changes])
         runs = PilotRuns(list_references(study)[0], tables=study.tables)
-        first = structs.replace(workload_search.guess_first_row(runs), lr=0.01)
-        rows = workload_rows.derive_rows(study, runs, first, Path(tmp_path), settle)
-        study = apply_record(study, PilotRecord(0.5, 0.1, 100, searches=tuple(rows)))
+        first = structs.replace(workload_search.guess_first_search(runs), lr=0.01)
+        searches = workload_table.derive_searches(
+            study, runs, first, Path(tmp_path), settle
+        )
+        study = apply_record(
+            study, PilotRecord(0.5, 0.1, 100, searches=tuple(searches))
+        )
         return {trial.ranks: trial.optimizer.lr for trial in study.trials}
 
     return find_rates, tasks
