@@ -36,8 +36,7 @@ def test_only_hopeless_rows_have_no_spare_budget():
 def test_every_row_is_searched_on_2_to_64_ranks():
     sizes = defaultdict(set)
     for search in SHIPPED.read_searches():
-        if (
-            search.kind != "dasgd" or search.accumulation == 1
-        ):  # see docs/how-to/sweep.md
+        # See docs/how-to/sweep.md.
+        if search.kind != "dasgd" or search.accumulation == 1:
             sizes[search.kind, search.accumulation].add(search.ranks)
     assert not [form for form in sizes if not sizes[form] >= {2, 4, 8, 16, 32, 64}]

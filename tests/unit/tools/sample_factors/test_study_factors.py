@@ -72,10 +72,10 @@ def test_known_answers(tmp_path):
 @pytest.mark.parametrize("factor", [0.6, 1.3, 3.0, 11.0])
 def test_ladder_is_extended_as_far_as_needed(tmp_path, formula, factor):
     formula.factors["localsgd"] = factor
-    (search,) = measure(tmp_path).rows
-    assert (search.status, search.lr) == ("measured", 4.0)
-    assert search.sample_factor == pytest.approx(factor, rel=0.005)
-    assert search.sample_factor_low <= factor <= search.sample_factor_high
+    (row,) = measure(tmp_path).rows
+    assert (row.status, row.lr) == ("measured", 4.0)
+    assert row.sample_factor == pytest.approx(factor, rel=0.005)
+    assert row.sample_factor_low <= factor <= row.sample_factor_high
     budgets = [trial.budget.steps for trial in formula.of("allreduce")]
     assert min(budgets) >= min(20, 80 / factor / 2)
     assert (max(budgets) > 80) == (factor < 1)
