@@ -18,7 +18,7 @@ def findings(groups: Sequence[RunGroup]) -> list[str]:
 
 
 def describe(outcome: Outcome) -> list[str]:
-    """Return "paper: about 3, here: 1.21 (partly: below 2.25)", and what limits it."""
+    """Return "paper: about 3, here: 2.91 (reproduced)", and what limits it."""
     claim = outcome.claim
     parts = [
         f"paper: {claim.statement}, here: {format_value(outcome)} "

@@ -1,4 +1,4 @@
-"""The tables of the page on the four papers.
+"""The tables and figures of the page on the four papers.
 
 Each claim takes its speed and its accuracy from the same configuration, with 32-bit
 messages. The studies ``configs/experiments/papers-*.toml`` state their set-ups and
@@ -46,15 +46,23 @@ two replicas. The fitted formula omits the counts without noise. With sums of 16
 gradients, those counts differ between seeds by a factor of 7 to 8 at ε = 0.04; no
 verdict reads them.
 
+``make results PARTS=pages`` redraws the figures from ``papers-points.csv`` without any
+run. A loss curve is the mean of the three seeds, in 20 equal parts of the training.
+
 The experiment can fail. If the straggler multiplies its updates by its slowdown factor,
 the bound in the largest staleness is "not reproduced"; a test checks this.
 """
 
+from functools import partial
+
 import numpy as np
-from result_files import Row, markdown, read_rows
+from result_files import FIGURES, Row, markdown, read_rows
 
 from dsgd_bench.analysis.claims.catalog import read_catalog
 from dsgd_bench.analysis.claims.verdicts import NOT_JUDGED, overall_verdict
+from dsgd_bench.report.figures import output_file
+from dsgd_bench.tools.papers import figures
+from dsgd_bench.tools.papers.points import Point, parse_point
 
 CLAIMS = "reference/papers-claims.csv"
 
@@ -171,6 +179,19 @@ def describe_fit() -> str:
         f"noisy counts with a median error of {np.median(errors):.0f} %, "
         f"and at most {errors.max():.0f} %."
     )
+
+
+def read_points() -> list[Point]:
+    """Return the stored points of all four figures."""
+    return [parse_point(row) for row in read_rows("reference/papers-points.csv")]
+
+
+def draw() -> None:
+    """Write the figures."""
+    points = read_points()
+    for key, paper in read_catalog().papers.items():
+        plot = partial(figures.draw_points, paper, points)
+        output_file.write(FIGURES / f"paper-{key}.png", plot)
 
 
 TABLES = claims_table, networks_table, theorem_table, paper_verdicts

@@ -197,7 +197,7 @@ def main() -> None:
             failed.append(name)
     for path, text in current_pages().items():
         path.write_text(text, encoding="utf-8")
-    for module in (accuracy, link_rates, speed, sweep_scaling):
+    for module in (accuracy, link_rates, papers, speed, sweep_scaling):
         module.draw()
     if failed:
         sys.exit(f"the commands of {', '.join(failed)} failed: see the output above")

@@ -88,7 +88,18 @@ class Claim(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Panel(Struct, frozen=True, forbid_unknown_fields=True):
-    """One plot: `lines` are changes to `of`, and `published` has the paper's points."""
+    """One plot of a paper's figure.
+
+    Attributes
+    ----------
+    lines : dict of str to Labels
+        Changes to `of`, by the name of the line. The paper's algorithm comes first.
+    published, published_range, bound_exponent
+        The paper's points by line, its range of `x`, or the exponent of `x` in its
+        upper bound on `y`.
+    published_label : str
+        Their entry in the legend, which says so if they could not be checked.
+    """
 
     title: str
     x: Literal[
@@ -96,6 +107,8 @@ class Panel(Struct, frozen=True, forbid_unknown_fields=True):
         "workers",
         "ranks",
         "steps",
+        "time",
+        "speedup",
         "mean staleness",
         "max staleness",
         "target",
@@ -104,11 +117,15 @@ class Panel(Struct, frozen=True, forbid_unknown_fields=True):
     of: Labels
     lines: dict[str, Labels]
     published: dict[str, list[tuple[float, float]]] = {}
+    published_range: tuple[float, float] | None = None
+    bound_exponent: float | None = None
+    published_label: str = "paper's values"
 
 
 class Paper(Struct, frozen=True, forbid_unknown_fields=True):
     """A paper with its claims, and the panels of its figure.
 
+    `headline` is the paper's main claim, which the figure states.
     `recipe_claims` are tested on the user's runs of the full-size recipes.
     `out_of_reach` names the claims that no simulation here can test, and the reason.
     """
@@ -119,6 +136,7 @@ class Paper(Struct, frozen=True, forbid_unknown_fields=True):
     panels: list[Panel]
     recipe_claims: list[Claim] = []
     out_of_reach: str = ""
+    headline: str = ""
 
     def selections(self, *, timed: bool) -> Iterator[Labels]:
         """Yield the labels of the configurations whose times, or training, are read."""

@@ -64,8 +64,9 @@ class Observation:
         Optimizer steps of the model, if each gradient is one; by default `steps`.
     diverged : bool
         Whether the training diverged on any seed.
-    losses : tuple of float
-        Mean mini-batch loss in equal parts of the training.
+    losses, loss_seconds : tuple of float
+        Mean mini-batch loss in equal parts of the training, and the mean time at which
+        the steps of each part started.
     """
 
     labels: Labels
@@ -79,6 +80,7 @@ class Observation:
     updates: int | None = None
     diverged: bool = False
     losses: tuple[float, ...] = ()
+    loss_seconds: tuple[float, ...] = ()
 
 
 def labels_of(study: str, trial: Trial) -> Labels:

@@ -38,6 +38,9 @@ MIN_SEEDS = 3
 MAX_BASELINE_DRIFT_POINTS = 0.5
 """Largest change of a baseline's accuracy from that with the fewest workers."""
 
+FRACTION_NAMES = {20: "a fifth", 25: "a quarter", 33: "a third"}
+"""The words for some percentages in the reasons of verdicts."""
+
 Rate = Callable[[ConvergenceRun, ConvergenceRun], float]
 """A function of the module `rates`."""
 
@@ -225,19 +228,46 @@ def _judge(claim: Claim, value: Estimate) -> tuple[str, str]:
         close, wide = (close[0], inf), (wide[0], inf)
     elif claim.wording and rule.better == "lower":
         close, wide = (-inf, close[1]), (-inf, wide[1])
-    if miss := _describe_miss(value.value, *wide):
+    if miss := _describe_miss(claim, value.value, *wide):
         return NOT_REPRODUCED, miss
-    if miss := _describe_miss(value.value, *close):
+    if miss := _describe_miss(claim, value.value, *close):
         return PARTLY, miss
-    if miss := _describe_miss(value.low, *wide) or _describe_miss(value.high, *wide):
-        return PARTLY, f"the interval extends {miss}"
-    return (PARTLY, "rests on fitted inputs") if claim.fitted else (REPRODUCED, "")
+    for end in (value.low, value.high):
+        if miss := _describe_miss(claim, end, *wide):
+            return PARTLY, f"the interval includes results {miss}"
+    if claim.fitted:
+        return PARTLY, "an input was fitted to the paper"
+    return REPRODUCED, ""
 
 
-def _describe_miss(value: float, low: float, high: float) -> str:
+def _describe_miss(claim: Claim, value: float, low: float, high: float) -> str:
+    """Say how far from the paper's value a missed limit is; empty if none is missed."""
     if low < value <= high:
         return ""
-    return f"above {high:.3g}" if value > high else f"below {low:.3g}"
+    is_above = value > high
+    limit = high if is_above else low
+    if claim.quantity == "speedup" and limit == 1:
+        return f"{'faster' if is_above else 'no faster'} than the baseline"
+    distance = abs(limit - claim.published)
+    if claim.quantity.endswith("exponent"):
+        return f"over {distance:.2g} above the paper's bound"
+
+    equals_baseline = claim.published == (0 if claim.quantity == "accuracy" else 1)
+    if not claim.wording:
+        reference = "the paper's"
+    elif equals_baseline:
+        reference = "the baseline's"
+    else:
+        reference = f"{claim.published:g}, which we take the paper to mean"
+    if claim.quantity == "accuracy":
+        points = "1 point" if math.isclose(distance, 1) else f"{distance:.2g} points"
+        return f"over {points} {'above' if is_above else 'below'} {reference}"
+
+    percent = round(100 * distance / claim.published)
+    share = FRACTION_NAMES.get(percent, f"{percent} %")
+    if claim.quantity == "slowdown" and claim.wording and equals_baseline:
+        return f"over {share} slower than without the straggler"
+    return f"over {share} {'larger' if is_above else 'smaller'} than {reference}"
 
 
 def overall_verdict(of_claims: Iterable[str]) -> str:

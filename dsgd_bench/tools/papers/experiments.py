@@ -142,16 +142,21 @@ def _simulate(plan: PaperTrials, setup: TuningSetup) -> Iterator[Observation]:
             yield observe_times(labels, group)
             continue
         observation = observe_training(labels, group)
-        curves = [_loss_curve(results.traces[run.trial.id]) for run in group.runs]
-        yield replace(
-            observation,
-            lr=trial.optimizer.scaled_lr(global_batch(trial)),
-            losses=() if observation.diverged else tuple(np.mean(curves, axis=0)),
-        )
+        if not observation.diverged:
+            traces = [results.traces[run.trial.id] for run in group.runs]
+            observation = replace(
+                observation,
+                losses=_mean_curve(traces, "loss"),
+                loss_seconds=_mean_curve(traces, "start"),
+            )
+        yield replace(observation, lr=trial.optimizer.scaled_lr(global_batch(trial)))
 
 
-def _loss_curve(trace: Trace) -> list[float]:
-    """Return the mean mini-batch loss in equal parts of all workers' steps."""
-    is_gradient = trace["samples"] > 0
-    losses = trace["loss"][is_gradient][np.argsort(trace["start"][is_gradient])]
-    return [float(part.mean()) for part in np.array_split(losses, INTERVALS)]
+def _mean_curve(traces: Sequence[Trace], variable: str) -> tuple[float, ...]:
+    """Return a variable's mean over seeds, in equal parts of all workers' steps."""
+    curves = []
+    for trace in traces:
+        is_gradient = trace["samples"] > 0
+        values = trace[variable][is_gradient][np.argsort(trace["start"][is_gradient])]
+        curves.append([part.mean() for part in np.array_split(values, INTERVALS)])
+    return tuple(map(float, np.mean(curves, axis=0)))

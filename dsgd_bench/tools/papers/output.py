@@ -12,6 +12,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 from dsgd_bench.report.figures import output_file
 from dsgd_bench.tools.papers import tables
+from dsgd_bench.tools.papers.points import list_points
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -21,9 +22,13 @@ def write_files(
     papers: Mapping[str, Paper], observations: Sequence[Observation], folder: Path
 ) -> Iterator[str]:
     """Write the tables and figures, and yield a line on each."""
+    points = []
+    for paper in papers.values():
+        points += list_points(paper, observations)
     contents = {
         "claims.csv": tables.claims_csv(list(papers.values()), observations),
         "training.csv": tables.training_csv(observations),
+        "points.csv": tables.points_csv(points),
     }
     if convergence := tables.convergence_csv(observations):
         contents["convergence.csv"] = convergence

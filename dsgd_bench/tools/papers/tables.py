@@ -1,4 +1,4 @@
-"""The claims and the training runs, as terminal text and as CSV files."""
+"""The claims, training runs and figures' points, as terminal text and CSV files."""
 
 import statistics
 import textwrap
@@ -13,6 +13,7 @@ from dsgd_bench.report.export.fields import FieldHeading
 from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.paper_claims import describe
 from dsgd_bench.report.tables import renderers
+from dsgd_bench.tools.papers.points import Point
 
 BOUND_NOTE = (
     "K is the number of gradients until the mean squared norm of the gradient is "
@@ -26,9 +27,8 @@ SIMULATED_NOTE = (
 
 QUICK_NOTE = (
     f"Speedups are per epoch, and all values are simulated on one seed. {BOUND_NOTE} "
-    "Above and below name the tolerance that a value misses; see "
-    "docs/results/papers.md. To test the claims about accuracy as well, run "
-    "the command without --quick."
+    "The rules of the verdicts are in docs/results/papers.md. To test the claims about "
+    "accuracy as well, run the command without --quick."
 )
 
 MEASURED_NOTE = (
@@ -146,6 +146,18 @@ def convergence_csv(observations: Iterable[Observation]) -> str:
             }
             for target, count in run.gradients.items():
                 rows.append(row | {"target": target, "gradients": count})
+    return _to_csv(rows)
+
+
+def points_csv(points: Iterable[Point]) -> str:
+    """Return one row per point of the figures, with five significant digits."""
+    rows = []
+    for point in points:
+        row = point._asdict()
+        for name, value in row.items():
+            if isinstance(value, float):
+                row[name] = float(f"{value:.5g}")
+        rows.append(row)
     return _to_csv(rows)
 
 

@@ -30,6 +30,8 @@ def test_quick_run_writes_its_files_and_is_not_repeated(command, capsys):
     verdicts = [row["verdict"] for row in csv.DictReader(table.splitlines())]
     assert verdicts == ["reproduced"] * 11
     assert (folder / "paper-dasgd.png").stat().st_size
+    panels = {row["panel"] for row in csv_rows(folder / "points.csv")}
+    assert panels == {panel.title for panel in read_catalog().papers["dasgd"].panels}
     for name in PAPER_TABLES:
         released = csv_rows(unpack("32a2772e", Path("released")) / name)
         header = (folder / name).read_text().splitlines()[0].split(",")

@@ -89,6 +89,51 @@ def test_a_better_result_meets_only_a_bound_and_an_opposite_one_nothing(
     assert outcome_of(*claim, wording="or better").verdict == as_bound
 
 
+@pytest.mark.parametrize(
+    ("quantity", "published", "wording", "here", "reason"),
+    [
+        ("speedup", 3, "", 4.2, "over a third larger than the paper's"),
+        ("speedup", 3, "", 2, "over a quarter smaller than the paper's"),
+        (
+            "speedup",
+            10,
+            "orders of magnitude",
+            2,
+            "over a quarter smaller than 10, which we take the paper to mean",
+        ),
+        ("speedup", 1, "faster", 0.9, "no faster than the baseline"),
+        ("speedup", 0.9, "", 1.1, "faster than the baseline"),
+        ("slowdown", 1, "robust", 9, "over 50 % slower than without the straggler"),
+        ("slowdown", 8, "", 6, "over a fifth smaller than the paper's"),
+        ("accuracy", 0, "similar", -0.7, "over 0.5 points below the baseline's"),
+        ("accuracy", -0.1, "", 2, "over 1 point above the paper's"),
+    ],
+)
+def test_a_reason_says_in_words_what_a_value_misses(
+    quantity, published, wording, here, reason
+):
+    own = {
+        "accuracy": by_seed(70 + here),
+        "epoch": by_seed(1 / here if quantity == "speedup" else here),
+    }
+    other = {"accuracy": by_seed(70), "epoch": by_seed(1)}
+    assert outcome_of(quantity, published, own, other, "", wording).reason == reason
+
+
+def test_reasons_for_rates_and_intervals_are_in_words_too():
+    stale, fresh = (
+        converging(lambda t: 4**1.2 / t**2, 4),
+        converging(lambda t: 1 / t**2),
+    )
+    outcome = outcome_of("mean staleness exponent", 1, stale, fresh)
+    assert outcome.reason == "over 0.1 above the paper's bound"
+    outcome = outcome_of("noise term", 1, stale, fresh, wording="the rate of SGD")
+    assert outcome.reason == "over 50 % larger than the baseline's"
+    own, other = {"epoch": by_seed(1, 1, 1)}, {"epoch": by_seed(1, 4, 16)}
+    outcome = outcome_of("speedup", 4, own, other)
+    assert outcome.reason == "the interval includes results no faster than the baseline"
+
+
 def test_divergence_refutes_a_claim():
     own = {"diverged": True, "steps": 1000}
     outcome = outcome_of("accuracy", 0, own, {"accuracy": by_seed(70, 80, 90)})
