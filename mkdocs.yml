@@ -21,6 +21,7 @@ nav:
       - Your model or data: docs/how-to/own-problem.md
       - Analyzing and sharing results: docs/how-to/analysis.md
       - Example notebook: docs/how-to/notebook.md
+      - Example programs: examples/README.md
       - Your algorithm: docs/how-to/plugins.md
       - Study files: configs/README.md
   - Clusters:

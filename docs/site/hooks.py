@@ -43,6 +43,7 @@ SITE_FILE_PATTERNS = (
     "docs/**/*.md",
     "docs/**/*.png",
     "docs/site/style.css",
+    "examples/README.md",
     "examples/**/*.py",
     "jobs/**/*",
     "results/README.md",

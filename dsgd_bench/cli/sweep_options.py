@@ -1,4 +1,21 @@
-"""The options of a study that trains: its algorithms, its slowdowns and its model."""
+"""The options of a study that trains: its algorithms, its slowdowns and its model.
+
+Every option is short for ``--set KEY=VALUE``, so Python and submitted jobs need only
+the key. To add an option of the sweep:
+
+1. Add its study key as `spec.trial` describes, unless the key exists.
+2. If it selects cells, as ``--slowdowns`` does, declare it in `add_axis_options`. Add
+   its field to `config.overrides.axes.AxesSpec`, apply it in ``select`` there, and list
+   it in `reject_for_benchmark`.
+3. If it describes the model, add a ``Shorthand`` to `benchmark_options.OPTIONS`, and
+   its key to `MODEL_KEYS`. Declare any other option beside ``--probe-forms`` in
+   `benchmark_options.add_benchmark_options`.
+4. Keep its rules out of ``cli/``, so that Python follows them too. Further overrides
+   that it implies belong in `config.overrides.model_options`, other changes of the
+   tables in `config.overrides.passes`, and whatever depends on the machine in
+   `study.preparation`.
+5. Add a test in ``tests/unit/config/overrides``, and run ``make reference``.
+"""
 
 import argparse
 import json

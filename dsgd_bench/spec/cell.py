@@ -27,9 +27,11 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     problem : int
         The index of its problem; see `config.cells.problem_parts`.
     addition : str
-        Set if the trial stands beside those that release 0.10.0 ran: in a further
-        ``condition``, as a further ``form``, or as the ``plain`` algorithm beside its
-        forms. The names and columns of the other trials do not depend on it.
+        Set if the trial is supplementary: reports name the other trials, and order
+        their columns, as if it were absent. It is ``condition`` in a table of
+        ``[conditions]`` or at a link rate of ``[large_messages]``, ``form`` for a
+        further form that loaded links call for, and ``plain`` for the algorithm as it
+        is written, where a form would otherwise replace it.
     is_per_node : bool
         Whether the trial is the form with one worker per node, which no other trial's
         names or columns depend on either. A written group size does not set it.

@@ -70,5 +70,14 @@ def import_script(name):
         return importlib.import_module(name)
 
 
-FOLDERS = ".", "configs", "contrib", "docs/*", "jobs", "jobs/emulate", "results"
+FOLDERS = (
+    ".",
+    "configs",
+    "contrib",
+    "docs/*",
+    "examples",
+    "jobs",
+    "jobs/emulate",
+    "results",
+)
 DOCUMENTS = sorted(path for name in FOLDERS for path in ROOT.glob(f"{name}/*.md"))

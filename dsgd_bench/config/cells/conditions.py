@@ -2,6 +2,20 @@
 
 ``[large_messages]`` moves a large model's bytes, at one or several link rates. Each
 table of ``[conditions]`` changes the undisturbed configurations in any other way.
+
+To add a condition to the sweep:
+
+1. Write a table ``[conditions."NAME"]`` in the study, which for the shipped sweep is
+   ``configs/sweep.toml``. It may set the `CONDITION_KEYS`, and needs no code:
+   ``--slowdowns NAME`` selects it, and the answer gets a line and a column for it.
+   A new way to slow a rank is first added to `slowdowns.kinds`.
+2. If the condition depends on a trial's settings, as large messages do, return it from
+   `FurtherConditions.derive` instead. Give its `CellSpec` a name, a ``table`` and
+   ``addition="condition"``, so that no other trial's FOM name or column changes.
+3. For such a condition, or for a short name like ``4x``, parse the name in
+   `overrides.slowdown_names`, and select its tables in `overrides.axes`.
+4. Check the trials with ``dsgd-bench plan sweep``, and run ``make test``. Forms follow
+   from the condition's settings; see `forms`.
 """
 
 import math

@@ -8,6 +8,21 @@ Without ``forms.probe``, every accumulation trains in bfloat16, and the smallest
 float32 too. A condition of ``[large_messages]`` whose links are simulated or throttled
 trains fewer; see `form_choice`. On a link of ``[slowdown]``, the forms run beside the
 plain algorithms. `node_forms` repeats the forms with one worker per node.
+
+To add a form:
+
+1. For one algorithm, append a `Form` to ``forms`` in the `Facts` of its module, as
+   ``algorithms/sgp.py`` does. It gives other settings, or names another algorithm,
+   whose ``form_of`` then names this one.
+2. If no value of `Form.when` fits, add one to `algorithms.facts.FORM_CONDITIONS`, and
+   test for it in `_list_tables`.
+3. For all algorithms, return a further `FormTable` from `list_forms`. Give it the
+   addition ``"form"``, so that no other trial's FOM name or column changes, and omit it
+   if the protocol is frozen. List a setting that it chooses in `FORM_SETTINGS`.
+   `form_choice` and `open_forms` decide which forms train with large messages.
+4. Add a case to ``tests/unit/config/test_forms.py``, and check the trials with
+   ``dsgd-bench plan sweep``. A form that changes the samples to the target is untuned
+   unless `searches` finds a search for it.
 """
 
 import math

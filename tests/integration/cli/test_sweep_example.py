@@ -1,0 +1,20 @@
+"""The sweep from Python in ``examples/sweep.py``."""
+
+import re
+import runpy
+
+import pytest
+
+from dsgd_bench.analysis.decision.result import Outcome
+from tests.support.manual import ROOT
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_figures")
+def test_the_example_prints_the_result_of_each_condition(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    runpy.run_path(str(ROOT / "examples/sweep.py"), run_name="__main__")
+    answer = capsys.readouterr().out
+    outcomes = "|".join(Outcome)
+    for condition in "no slowdown", "one rank 4. slower", "random delays":
+        assert re.search(rf"(?m)^{condition}  .*({outcomes})", answer), answer
