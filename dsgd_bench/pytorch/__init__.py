@@ -7,6 +7,28 @@ and `init_process_group` gives the same ranks to ``torch.distributed``.
 let the ranks agree. `save_checkpoint` and `load_checkpoint` write and read a state.
 `Workload` describes a model and its data to a study. These names are imported on first
 use.
+
+Released behavior depends on the following private members and patches. Check them when
+PyTorch or a framework changes, and add no more.
+
+- ``internals.py`` uses private members of PyTorch's objects, and temporarily wraps a
+  helper of ``torch.nn.utils.clip_grad``.
+- ``balancing/`` reads the caller's frames and bytecode, and finds schedulers through
+  ``gc.get_objects()``. It uses ``_schedulers``, ``_BatchNorm`` and a Hugging Face data
+  set's ``_indices``.
+- ``parameters/guards.py`` finds DDP wrappers through ``gc.get_objects()`` and a global
+  module registration hook.
+- ``job/world.py`` wraps ``sys.excepthook``, and sets the exit status through
+  ``__cxa_atexit``.
+- ``job/stop_signals.py`` and ``job/child_signals.py`` handle signals, add a fork
+  handler, and replace ``multiprocessing.util.spawnv_passfds``.
+- ``job/deadlock.py``, ``balancing/idle_time.py`` and ``elastic/watcher.py`` use
+  ``sys._current_frames()``. The watcher also handles ``SIGURG``.
+- ``job/values.py`` and ``frameworks/local_metrics.py`` use ``sys._getframe()``.
+- ``job/process_group.py`` and ``torchrun/startup.py`` set the environment variables of
+  ``torch.distributed``, PMI and UCX.
+- ``frameworks/`` overrides private members of Trainer, Lightning and Accelerate. A
+  major version other than Transformers 5 or Lightning 2 gets a warning.
 """
 
 from importlib import import_module

@@ -1,27 +1,6 @@
 """The private attributes of PyTorch's objects that a training loop needs.
 
 They have no public equivalent, so check this module against each new PyTorch release.
-It also temporarily wraps a helper of ``torch.nn.utils.clip_grad``.
-
-Released behavior depends on the following private members and patches elsewhere in this
-package. Check them too when PyTorch or a framework changes, and add no more.
-
-- ``balancing/`` reads the caller's frames and bytecode, and finds schedulers through
-  ``gc.get_objects()``. It uses ``_schedulers``, ``_BatchNorm`` and a Hugging Face data
-  set's ``_indices``.
-- ``parameters/guards.py`` finds DDP wrappers through ``gc.get_objects()`` and a global
-  module registration hook.
-- ``job/world.py`` wraps ``sys.excepthook``, and sets the exit status through
-  ``__cxa_atexit``.
-- ``job/stop_signals.py`` and ``job/child_signals.py`` handle signals, add a fork
-  handler, and replace ``multiprocessing.util.spawnv_passfds``.
-- ``job/deadlock.py``, ``balancing/idle_time.py`` and ``elastic/watcher.py`` use
-  ``sys._current_frames()``. The watcher also handles ``SIGURG``.
-- ``job/values.py`` and ``frameworks/local_metrics.py`` use ``sys._getframe()``.
-- ``job/process_group.py`` and ``torchrun/startup.py`` set the environment variables of
-  ``torch.distributed``, PMI and UCX.
-- ``frameworks/`` overrides private members of Trainer, Lightning and Accelerate. A
-  major version other than Transformers 5 or Lightning 2 gets a warning.
 """
 
 import weakref
