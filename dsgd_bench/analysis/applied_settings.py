@@ -11,8 +11,8 @@ from dsgd_bench.spec.trial import Trial
 HEADINGS = {"rate": "learning rate, momentum", "budget": "budget", "target": "target"}
 
 NOTES = (
-    "Each value is written, searched, from the pilot or a default, in that order."
-    " With --critical-batch, a formula replaces the searches.",
+    "A value that you write has priority, followed by our searches, the pilot and the"
+    " default. With --critical-batch, the values are fitted to our searches.",
     "Writing the learning rate or the momentum gives the other its default. A written"
     " rate or budget is scaled from study.reference_ranks, and forms.grow_budget scales"
     " the budget with the accumulation.",

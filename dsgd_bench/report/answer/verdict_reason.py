@@ -13,6 +13,7 @@ from dsgd_bench.analysis.metrics.goodput import GOODPUT, LOSSES
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
 
 MIN_RATIO = 1.05
 """Smallest ratio of two times or sample counts that is offered as a reason."""
@@ -108,10 +109,14 @@ def find_costliest_category(
     if not excess[category] > 0.0:
         return None
     share = format_percent(loser.group.shares.get(category))
+    trial = loser.group.first.trial
     if category == "waiting":
+        is_dropping = trial.settings.get(DROP_STRAGGLERS)
+        idle = trial.slow_ranks / trial.workers if is_dropping else 0.0
+        if idle > loser.group.shares["waiting"] / 2:  # a dropped rank only waits
+            return Cause("left {} % of its ranks idle", format_percent(idle))
         awaited = _describe_awaited_ranks(loser)
         return Cause(f"waited {{}} % of the time for {awaited}", share)
-    trial = loser.group.first.trial
     is_gradient = category in ("compute", "injected")
     if is_gradient and trial.servers > winner.group.first.trial.servers:
         serving = format_percent(trial.servers / trial.participants)

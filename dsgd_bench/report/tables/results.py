@@ -94,7 +94,7 @@ def details_table(configs: Sequence[ConfigSummary]) -> ReportTable:
         ),
         ReportColumn("steps per rank", f"min{DASH}max", steps_cell),
         ReportColumn(
-            f"slowest {unit}", unit, _mode_formatter(lambda run: run.times.worst_rank)
+            "computes longest", unit, _mode_formatter(lambda run: run.times.worst_rank)
         ),
         ReportColumn(
             "most waited for", unit, _mode_formatter(lambda run: run.times.waited_for)

@@ -1,5 +1,7 @@
 """The main reason why one algorithm is slower than another."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.runs.report_verdicts import make_runs, single_verdict
@@ -21,3 +23,16 @@ def test_reason_is_the_largest_contribution(loser, reason):
             make_runs("allreduce", 1.0), make_runs("dpsgd", 2.0, **loser)
         ).sentence
     )
+
+
+@pytest.mark.parametrize(
+    ("waiting", "reason"),
+    [(1 / 3, "left 25 % of its ranks idle"), (3, "waited 75 % of the time")],
+)
+def test_a_dropped_rank_is_idle_rather_than_waiting(waiting, reason):
+    spans = {"compute": 1, "waiting": waiting}
+    (run,) = make_runs("allreduce-balanced", 2.0, factor=2.0, spans=spans)
+    assert (run.trial.slow_ranks, run.trial.workers) == (1, 4)
+    trial = replace(run.trial, settings={"drop_stragglers": True})
+    winner = make_runs("adpsgd", 1.0, factor=2.0)
+    assert reason in single_verdict(winner, [replace(run, trial=trial)]).sentence
