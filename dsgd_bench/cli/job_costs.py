@@ -50,10 +50,9 @@ def _describe_totals(groups: Sequence[TrialGroup]) -> Iterator[str]:
     if any(group.gpus for group in groups):
         yield _describe_hours(groups, "GPU", lambda group: group.gpus)
     if any(group.batch.exclusive for group in groups):
-        node_hours = sum(group.nodes * group.max_hours for group in groups)
         yield (
             "the nodes are exclusive, so your site may bill their unused cores too: "
-            f"{format_hours(node_hours)} node-hours at most"
+            + _describe_hours(groups, "node", lambda group: group.nodes)
         )
     if restarts := max((group.batch.restarts for group in groups), default=0):
         yield f"the maxima include {pluralize(restarts, 'restart')} of every job"

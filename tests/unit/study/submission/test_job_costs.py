@@ -37,7 +37,7 @@ def test_every_maximum_counts_every_start(gpus, restarts, array, submit_folder, 
     node_hours = (1 + 2) * array * (1 + restarts)
     assert f"core-hours estimated, {6 * node_hours} at most" in out
     assert f"0.38 GPU-hours estimated, {4 * node_hours} at most" in out  # 114 s x 12
-    assert f" {node_hours} node-hours at most" in out
+    assert f"0.095 node-hours estimated, {node_hours} at most" in out  # 114 s x 3
 
 
 @pytest.mark.parametrize("file", ["problems.txt", "problems-128.txt"])

@@ -41,7 +41,7 @@ def test_dry_run_prints_scripts_and_writes_nothing(
     out = capsys.readouterr().out
     assert out.count("#!/bin/bash\n") == 2
     assert "6 trials, 0.57 core-hours estimated, 18 at most" in out  # 3 x 38 s x 18
-    assert "unused cores too: 3 node-hours at most" in out
+    assert "node-hours estimated, 3 at most" in out
     assert submitted_folders(slurm_control) == []
     assert not (submit_folder / "results").exists()
 
