@@ -1,7 +1,7 @@
 """The options of a study that trains: its algorithms, its slowdowns and its model.
 
-Every option is short for ``--set KEY=VALUE``, so Python and submitted jobs need only
-the key. To add an option of the sweep:
+Every option here is short for ``--set KEY=VALUE``, so Python and submitted jobs need
+only the key. To add an option of the sweep:
 
 1. Add its study key as `spec.trial` describes, unless the key exists.
 2. If it selects cells, as ``--slowdowns`` does, declare it in `add_axis_options`. Add
@@ -15,6 +15,9 @@ the key. To add an option of the sweep:
    tables in `config.overrides.passes`, and whatever depends on the machine in
    `study.preparation`.
 5. Add a test in ``tests/unit/config/overrides``, and run ``make reference``.
+
+An option that sets no key has a module of its own, such as `repeat_option` for
+``--confirm``.
 """
 
 import argparse

@@ -260,7 +260,10 @@ def _read_file_source(location: str, folder: Path | None) -> PluginSource:
     folders = " or ".join(
         dict.fromkeys(str(p.parent.resolve()) for p in (*candidates, path))
     )
-    raise ConfigError(f"there is no file {path.name} in {folders}: give its full path")
+    raise ConfigError(
+        f"there is no file {path.name} in {folders}: give its full path, or create it"
+        " from a template with `dsgd-bench new`"
+    )
 
 
 def _read_source_text(location: str) -> str:

@@ -8,6 +8,7 @@ To add a condition to the sweep:
 1. Write a table ``[conditions."NAME"]`` in the study, which for the shipped sweep is
    ``configs/sweep.toml``. It may set the `CONDITION_KEYS`, and needs no code:
    ``--slowdowns NAME`` selects it, and the answer gets a line and a column for it.
+   In the shipped sweep, it joins every default run, and changes the published answers.
    A new way to slow a rank is first added to `slowdowns.kinds`.
 2. If the condition depends on a trial's settings, as large messages do, return it from
    `FurtherConditions.derive` instead. Give its `CellSpec` a name, a ``table`` and

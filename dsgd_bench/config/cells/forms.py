@@ -13,13 +13,15 @@ To add a form:
 
 1. For one algorithm, append a `Form` to ``forms`` in the `Facts` of its module, as
    ``algorithms/sgp.py`` does. It gives other settings, or names another algorithm,
-   whose ``form_of`` then names this one.
+   whose ``form_of`` then names this one. A form for ``"large-messages"`` replaces the
+   algorithm there, so it can have only one, which must not compress padded messages.
 2. If no value of `Form.when` fits, add one to `algorithms.facts.FORM_CONDITIONS`, and
-   test for it in `_list_tables`.
+   evaluate it in `_list_tables`.
 3. For all algorithms, return a further `FormTable` from `list_forms`. Give it the
    addition ``"form"``, so that no other trial's FOM name or column changes, and omit it
    if the protocol is frozen. List a setting that it chooses in `FORM_SETTINGS`.
-   `form_choice` and `open_forms` decide which forms train with large messages.
+   `form_choice` and `open_forms` decide which forms train with large messages. The
+   number formats are those of `spec.communication`, and `open_forms` lists the widths.
 4. Add a case to ``tests/unit/config/test_forms.py``, and check the trials with
    ``dsgd-bench plan sweep``. A form that changes the samples to the target is untuned
    unless `searches` finds a search for it.

@@ -5,13 +5,13 @@ To add a line to the answer:
 1. If it decides or estimates anything, compute that in `analysis.decision`, and store
    it in the condition's `Verdict` or `Result`. This package only words those records,
    so that sentences, tables and figures agree.
-2. Write a function in `notes` that takes the columns and returns the text, or an empty
-   string if there is nothing to say.
+2. Write a function in `notes` that takes the ``shown`` columns and returns the text,
+   or an empty string if there is nothing to say.
 3. Add a `Note` to ``brief`` in `_build_answer`, with a label of at most eight letters.
    The terminal, Markdown and HTML all show it. A note in ``details`` is omitted from
    the short answer.
-4. Add a test in ``tests/unit/report/answer``, and explain the label in
-   ``docs/getting-started/first-sweep.md``.
+4. Add a test in ``tests/unit/report/answer``. If the note is not self-explanatory,
+   describe it in ``docs/getting-started/first-sweep.md``.
 
 The existing lines are worded elsewhere: the first two in `setup`, each condition's
 result in `result_lines`, the times and footnotes in `main_table`, and the lines that

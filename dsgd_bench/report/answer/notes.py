@@ -132,7 +132,7 @@ def describe_seeds(columns: Sequence[Column]) -> str:
             withheld.setdefault(verdict.estimate.reason, []).append(column)
         if row := verdict.unconfirmed:
             sentences.append(
-                f"The new seeds did not confirm the lead of {row.name}{condition}."
+                f"The new seeds did not confirm the speedup of {row.name}{condition}."
             )
         if confirmation := verdict.overtaken:
             lead = confirmation.lead

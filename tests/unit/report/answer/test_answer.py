@@ -207,7 +207,7 @@ def test_a_lead_that_the_new_seeds_take_away_is_named(seconds, holds):
     pair = make_runs("sgp", 1.0, *[seconds] * 6), make_runs("allreduce", *[2.0] * 7)
     stored = store_confirmation("sgp", "allreduce")
     text = note(answer(*pair, make_runs("dasgd", 5.0), stored=stored), "Seeds")
-    assert ("The new seeds did not confirm the lead of SGP." in text) != holds
+    assert ("The new seeds did not confirm the speedup of SGP." in text) != holds
 
 
 def test_the_table_has_only_the_seeds_that_all_rows_share():
