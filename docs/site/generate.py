@@ -302,7 +302,7 @@ def study_key_page() -> Iterator[str]:
         yield table(KEY_HEADER, rows + SCOPE_ROWS if section == "algorithm" else rows)
     for name, spec in (("forms", FormsSpec), ("large_messages", LargeMessagesSpec)):
         yield f"## `[{name}]`"
-        yield "See [the sweep](../how-to/sweep.md#variants-of-an-algorithm)."
+        yield "See [the sweep](../how-to/sweep.md#forms-of-an-algorithm)."
         keys = schema.keys_of(spec)
         yield table(KEY_HEADER, key_rows(keys, documented_fields(spec), name))
     yield '## `[conditions."NAME"]`'
@@ -357,7 +357,7 @@ SECTION_NOTES = {
     "[GPUs](../how-to/gpu.md).",
     "slowdown": "See "
     "[recorded slowdowns](../how-to/algorithms-and-slowdowns.md#stragglers) "
-    "and [slow links](../how-to/algorithms-and-slowdowns.md#slow-links-in-software).",
+    "and [slow links](../how-to/algorithms-and-slowdowns.md#throttling-chosen-links).",
     "failures": "See [failures](../how-to/algorithms-and-slowdowns.md#failures).",
     "measure": "See [evaluation](../explanation/measuring.md#evaluation).",
     "network": "A study with this table is simulated. The defaults below apply "

@@ -47,6 +47,7 @@ SITE_FILE_PATTERNS = (
     "examples/**/*.py",
     "jobs/**/*",
     "results/README.md",
+    "results/programs/README.md",
     "results/gpu/*",
     "results/parts.toml",
     "results/peers/*",

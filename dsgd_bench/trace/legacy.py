@@ -6,15 +6,25 @@ current meaning. The older schemas differ as follows:
 
     1  `staleness` held the current `changes`; no servers, push-sum or placement
     2  no norms, placement, drained bytes or interruptions
-    3  old names: "moving", "mixing", "copying", "hidden", "replica_distance"
+    3  `moving`, `mixing`, `copying`, `hidden` and `replica_distance` were the names of
+       `transfer`, `update`, `snapshot`, `overlapped` and `consensus_distance`
     4  no `loss_error`: every loss was evaluated on the full training set
     5  no `dropped`: every gradient was applied
     6  no `energy`
     7  `exchanges` was a dense matrix of ranks by ranks
-    8  snapshots were not causal, `moment_time` was the median of their times, and time
-       to target was the first evaluation point at the target, with an untimed average
+    8  no `copy_steps`, `final_all_reduce` or `dsgd_time_to_target`: snapshots were not
+       causal, `moment_time` was the median of their times, and time to target was the
+       first evaluation point at the target, with an untimed average; `compare` uses the
+       time per epoch instead
     9  no marked gradients; `compute` includes the loading of batches, unless the file
-       has the variable `loading`, as those of release 0.4.0 do
+       has the variable `loading`, as those of release 0.4.0 do; `sustained` and the
+       trial's identity may be missing
+    10 no `compute.accumulation`
+    11 in `osgp` and AD-PSGD, the upload to the GPU counts as `transfer`, not `update`
+    12 no `compute.parameters` or `emulation_rule`
+    13 no `spacing`; `resolution` omits returns above the target
+    14 no `cell` in the trial, so reports derive the names of conditions and algorithms
+    15 no `cell.is_per_node`; every group size is a written one
 
 Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 `mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.

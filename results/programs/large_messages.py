@@ -168,7 +168,7 @@ def read_medians(part: str, column: str, by: str, **where: str) -> dict[str, flo
 
 
 STEP_COMPARISONS = {
-    "ballast, 4 hosts": ("ballast", "real", "4"),
+    "padding, 4 hosts": ("ballast", "real", "4"),
     "throttled links, 4 ranks": ("software", "simulated", "4"),
     "throttled links, 8 ranks": ("software", "simulated", "8"),
     "the same at full size": ("full-size", "simulated full-size", "8"),

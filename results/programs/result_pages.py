@@ -165,7 +165,8 @@ def current_pages() -> dict[Path, str]:
         return f"<!-- {block[1]}{block[2]} -->\n\n{content}\n\n<!-- end -->"
 
     pages = {}
-    for path in (ROOT / "README.md", *ROOT.glob("docs/*/*.md")):
+    checks = DATA / "programs" / "README.md"
+    for path in (ROOT / "README.md", checks, *ROOT.glob("docs/*/*.md")):
         text, count = BLOCK.subn(filled, path.read_text(encoding="utf-8"))
         if count:
             pages[path] = text

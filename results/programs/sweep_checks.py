@@ -176,7 +176,7 @@ def sweep_leads() -> str:
             name = ALGORITHMS[other["kind"]].display_name
             line.append(f"{lead:.2f} ({name})" if lead else "all others missed")
         lines.append(line)
-    return markdown(["lead over the best all-reduce", DELAYS, LARGE], lines)
+    return markdown(["speedup over the best all-reduce", DELAYS, LARGE], lines)
 
 
 def sweep_challengers() -> str:

@@ -29,15 +29,6 @@ SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
 
 CONTROL = name_kind("independent")
-PLAIN, BEST = "plain all-reduce", "best all-reduce"
-
-SUMMARY_COLUMNS = {
-    "no slowdown": "no slowdown",
-    "one rank 10\N{MULTIPLICATION SIGN} slower": "10 times slower",
-    "random delays": "random delays",
-    "2.5 Gbit/s links": LARGE_MESSAGES_NAME,
-}
-"""The heading of each column, and words of its condition."""
 
 Record = dict[str, object]
 
@@ -54,6 +45,8 @@ def add_seed(command: str, results: Path, seed: int) -> float:
     """Run the trials of one more seed, unless they have run; return their seconds."""
     record = results / f"seconds-{seed}.txt"
     if not record.exists():
+        for seeds in results.glob("sweep/*/seeds.json"):
+            seeds.unlink()  # a user's command simulates them too
         started = time.monotonic()
         train(command, results, seed + 1)
         record.write_text(str(time.monotonic() - started), encoding="utf-8")
@@ -67,7 +60,7 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
         train(command, results, SEEDS[command], "--rerun-disturbed")
     report = read_report(results / "sweep")
     (study,) = report.studies
-    runs = study.rows
+    runs = study.runs
     times: list[Record] = [
         {
             "command": command,
@@ -81,7 +74,7 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
         }
         for column in study.columns
         for config in column.verdict.configs
-        for run in config.group.rows
+        for run in config.group.runs
     ]
     durations: list[Record] = []
     for seed, seconds in enumerate(elapsed):
@@ -136,41 +129,6 @@ def sweep_errors() -> str:
     )
 
 
-def sweep_summary() -> str:
-    """Return the median seconds on 8 MPI ranks of each algorithm's fastest variant."""
-    runs: dict[tuple[str, str, str], list[float]] = {}
-    for row in read_rows(TIMES):
-        is_shared = int(row["seed"]) < SEEDS["run"]
-        if (row["command"], row["ranks"]) == ("run", "8") and is_shared:
-            key = row["row"], row["algorithm"], row["condition"]
-            runs.setdefault(key, []).append(float(row["seconds"]))
-    columns = []
-    for words in SUMMARY_COLUMNS.values():
-        times: dict[str, float] = {}
-        for (name, variant, condition), seconds in runs.items():
-            if words in condition:
-                row_name = BEST if "all-reduce" in name else name
-                times[row_name] = min(times.get(row_name, inf), median(seconds))
-                if variant == "allreduce":
-                    times[PLAIN] = median(seconds)
-        columns.append(times)
-    lines = [
-        [name, *(format_time(name, times) for times in columns)]
-        for name in (PLAIN, BEST, "AD-PSGD", "DASGD", "SGP", "colocated OD-SGD")
-    ]
-    return markdown(["seconds to the target, 8 ranks", *SUMMARY_COLUMNS], lines)
-
-
-def format_time(name: str, times: dict[str, float]) -> str:
-    """Return a cell of `sweep_summary`, in bold if it is within 3 % of the fastest."""
-    if name not in times:
-        return "not run"
-    if times[name] == inf:
-        return "missed"
-    is_fastest = name != PLAIN and times[name] <= 1.03 * min(times.values())
-    return f"**{times[name]:.2f}**" if is_fastest else f"{times[name]:.2f}"
-
-
 def sweep_durations() -> str:
     """Return the median duration of each command over its first three seeds."""
     rows = []
@@ -183,7 +141,7 @@ def sweep_durations() -> str:
     return markdown(("command", "duration", "of which training"), rows)
 
 
-TABLES = sweep_errors, sweep_summary, sweep_durations
+TABLES = sweep_errors, sweep_durations
 
 
 def main(folder: Path) -> None:
@@ -195,7 +153,7 @@ def main(folder: Path) -> None:
         durations += new_durations
     write_records(TIMES, times)
     write_records(DURATIONS, durations)
-    shutil.copy(folder / "run/sweep/figures/sweep-overview.png", FIGURES / "sweep.png")
+    shutil.copy(folder / "run/sweep/figures/sweep-why.png", FIGURES)
 
 
 if __name__ == "__main__":

@@ -69,19 +69,21 @@ def test_trace_format_page_names_current_schema():
     assert f"\n## The trace format, schema {SCHEMA}\n" in text
 
 
-def test_output_page_describes_every_earlier_trace_and_archive():
-    text = (ROOT / "docs/reference/output.md").read_text()
-    for header, current in (("schema", SCHEMA), ("`user_version`", ARCHIVE_SCHEMA)):
-        table = text.partition(f"\n| {header} | ")[2].partition("\n\n")[0]
-        cells = re.findall(r"^\| ([\d, ]+) \|", table, re.M)
-        assert list(map(int, ",".join(cells).split(","))) == list(range(1, current))
+@pytest.mark.parametrize(
+    ("module", "current"),
+    [("trace/legacy.py", SCHEMA), ("tools/history/archive.py", ARCHIVE_SCHEMA)],
+)
+def test_output_page_leads_to_every_earlier_trace_and_archive(module, current):
+    assert f"`dsgd_bench/{module}`" in (ROOT / "docs/reference/output.md").read_text()
+    source = (ROOT / "dsgd_bench" / module).read_text()
+    listed = re.findall(r"^    (\d+) +\S", source, re.M)
+    assert list(map(int, listed)) == list(range(1, current))
 
 
-def test_trace_format_page_lists_former_variable_names():
-    text = (ROOT / "docs/reference/output.md").read_text()
-    listed = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES)
-    named = ", ".join(f"`{name}`" for name in RENAMED_VARIABLES.values())
-    assert f"| 3 | {listed} are the old names of {named}; " in text
+def test_the_list_of_earlier_traces_has_the_former_variable_names():
+    text = (ROOT / "dsgd_bench/trace/legacy.py").read_text()
+    names = [*RENAMED_VARIABLES, *RENAMED_VARIABLES.values()]
+    assert not [name for name in names if f"`{name}`" not in text]
 
 
 def test_measurement_page_has_every_time_category():

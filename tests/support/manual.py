@@ -79,5 +79,6 @@ FOLDERS = (
     "jobs",
     "jobs/emulate",
     "results",
+    "results/programs",
 )
 DOCUMENTS = sorted(path for name in FOLDERS for path in ROOT.glob(f"{name}/*.md"))

@@ -40,7 +40,19 @@ from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.trace import benchmark_record, trials
 
 SCHEMA_VERSION = 9
-"""Schema version of `COLUMNS`, stored as the database's ``user_version``."""
+"""Schema version of `COLUMNS`, stored as the database's ``user_version``.
+
+The earlier versions differ from later ones as follows:
+
+    1  no columns from `target_definition` on
+    2  no columns from `nodes` on
+    3  no columns from `omitted` on
+    4  no columns from `sample_times` on
+    5  no waits of each rank for a core
+    6  a second run of the same seed counts as a repeat
+    7  trials do not store the names of their conditions
+    8  as version 7
+"""
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
 """SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""

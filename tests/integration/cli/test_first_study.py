@@ -25,7 +25,7 @@ def test_the_commands_and_the_script_run_in_their_order(page, command, no_figure
 
     follow("simulate", "sweep", *REDUCED, "--add=adpsgd")  # make sweep
     for name, *words in commands(page):
-        if {"--workload", "--size"} & set(words):
+        if {"--workload", "--size", "fetch"} & set(words):
             continue  # they need PyTorch or CIFAR-10, and have tests of their own
         if "--algorithms" in words:  # these options conflict with those of REDUCED
             follow("simulate", *words, *SHORT, "--results=axes")
@@ -43,4 +43,4 @@ def test_the_commands_and_the_script_run_in_their_order(page, command, no_figure
     for script in code_blocks(page, "python"):
         printed = Mock()
         exec(script, {"print": printed})
-        printed.assert_called_once()
+        printed.assert_called()

@@ -1,0 +1,50 @@
+"""The README's trace example, and the cost that it quotes."""
+
+import re
+import runpy
+import shlex
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.cli import dispatch
+from tests.support.manual import README, code_blocks, readme_block
+
+STUDY = """\
+study = { ranks = 3, budget = { steps = 8 } }
+problem = { kind = "quadratic", dimension = 6 }
+compute = { mode = "emulated", seconds = 0.004 }
+algorithm = { kind = ["allreduce", "adpsgd"] }
+slowdown = { kind = "constant", ranks = [0], factor = 2 }
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_figures")
+def test_the_example_prints_the_latest_waits(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("sweep.toml").write_text(STUDY)
+    for options in [], ["--gradient-time=100ms"]:
+        assert dispatch.main(["simulate", "sweep.toml", "-j1", *options]) == 0
+    capsys.readouterr()
+    (example,) = code_blocks(README, "python")
+    Path("example.py").write_text(example)
+    runpy.run_path("example.py")
+    (line,) = capsys.readouterr().out.splitlines()
+    waits = [float(word) for word in line.partition("[")[2].strip("]").split()]
+    assert waits == pytest.approx([0.0, 8 * 0.1, 8 * 0.1], abs=0.01)
+
+
+@pytest.mark.slow
+def test_a_dry_run_prints_the_node_hours_of_the_readme(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    new, submit, *_ = readme_block("dsgd-bench submit")
+    assert dispatch.main(shlex.split(new, comments=True)[1:]) == 0
+    (setting,) = re.findall(r"ranks_per_node = \d+", new)
+    machine = Path("cluster.toml")
+    machine.write_text(re.sub(r"(?m)^ranks_per_node.*", setting, machine.read_text()))
+    assert dispatch.main([*shlex.split(submit)[1:], "--dry-run"]) == 0
+    out, err = capsys.readouterr()
+    (hours,) = re.findall(r"(\S+) node-hours estimated", out)
+    assert f"estimates {float(hours):.1g} node-hours" in README.read_text()
+    assert "stops scaling" not in err
