@@ -154,7 +154,7 @@ def draw(panels: Sequence[Panel], per_row: int = PANELS_PER_ROW) -> Figure:
     ]
     if any(bar.time and bar.time.is_scaled for bar in bars):
         handles.append(
-            Patch(fill=False, linewidth=0, label="pale: scaled from one run")
+            Patch(fill=False, linewidth=0, label="pale: scaled from the runs")
         )
     add_legend(figure, handles)
     return figure
