@@ -56,6 +56,8 @@ def plan_warm_up(trial: Trial, ranks: int) -> WarmUpPlan:
         trial.compute,
         mode="measured",
         seconds=0.0,
+        distribution="constant",
+        variation=0.0,
         trace="",
         accumulation=min(2, trial.compute.accumulation),
     )
