@@ -172,9 +172,9 @@ def print_plan(
     notes += describe_options(study)
     if any(map(gpu_estimate.applies_to, study.trials)):
         notes.append(gpu_estimate.NOTE)
-    for message in dict.fromkeys(
-        [*notes, *map(_describe_evaluation, costs), *warnings]
-    ):
+    points = max(map(_count_curve_points, costs), default=0)
+    notes += [_describe_evaluation(cost, points) for cost in costs]
+    for message in dict.fromkeys([*notes, *warnings]):
         console.print(message, soft_wrap=True)
     largest = max((cost.memory or 0 for cost in costs), default=0)
     if largest:
@@ -310,15 +310,23 @@ def _group_rows(
     return sorted(groups.items())
 
 
-def _describe_evaluation(cost: plan.TrialCost) -> str:
-    """Describe the evaluation of a trial in one sentence."""
-    measure, extent, budget = cost.trial.measure, cost.evaluation, cost.snapshots
+def _count_curve_points(cost: plan.TrialCost) -> int:
+    """Return the most points of a loss curve from snapshots; 0 for one by epochs."""
+    measure, budget = cost.trial.measure, cost.snapshots
     if measure.evaluate_every:
-        return _describe_epoch_evaluation(cost)
-    intervals = extent.intervals(measure)
+        return 0
+    intervals = cost.evaluation.intervals(measure)
     if budget is not None and budget.limited:
         intervals = min(intervals, budget.kept)
-    curve = f"evaluation: a loss curve of at most {intervals + 1} points"
+    return intervals + 1
+
+
+def _describe_evaluation(cost: plan.TrialCost, points: int) -> str:
+    """Describe the evaluation of a trial, whose loss curve has at most `points`."""
+    measure, extent = cost.trial.measure, cost.evaluation
+    if measure.evaluate_every:
+        return _describe_epoch_evaluation(cost)
+    curve = f"evaluation: a loss curve of at most {points} points"
     curve += " and a search for the target" * measure.has_target
     if cost.held is None:
         return f"{curve}, in closed form"

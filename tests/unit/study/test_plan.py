@@ -276,6 +276,16 @@ def evaluation_line(capsys, *, sample=8192, copies=40, epochs=1.0, **settings) -
     )
 
 
+def test_trials_with_other_budgets_share_one_line_on_the_evaluation(capsys):
+    settings = {"data": "generated", "samples": 20_000, "features": 3}
+    problem = ProblemSpec("softmax", settings=settings)
+    budgets = BudgetSpec(epochs=1.0), BudgetSpec(epochs=100.0)
+    trials = [trial("allreduce", budget=x, problem=problem) for x in budgets]
+    print_plan(Study("tiny", Path("tiny.toml"), tuple(trials)))
+    out = capsys.readouterr().out
+    assert out.count("evaluation: ") == out.count("at most 41 points") == 1
+
+
 def test_prints_the_amount_of_evaluation(capsys):
     assert "at most 41 points, on all 1,536 " in evaluation_line(capsys)
     large = {"data": "generated", "samples": 20_000, "features": 3}
