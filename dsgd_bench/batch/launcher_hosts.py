@@ -13,7 +13,18 @@ from dsgd_bench.spec.machine import UNSET, Machine
 Slots = list[tuple[str, int]]
 """Host names, each with the number of consecutive ranks that it takes."""
 
-PLACEMENT_OPTIONS = ("-N", "--nodes", "-ppn", "-perhost", "-npernode", "--map-by")
+MAPPING_OPTIONS = (
+    *("ppn", "perhost", "map-by", "npernode", "npersocket", "pernode", "ppr"),
+    *("bynode", "byslot", "bycore", "cpu-list", "cpu-set"),
+)
+"""Options of ``mpiexec``, with one dash or two, that exclude a further mapping."""
+
+PLACEMENT_OPTIONS = (
+    "-N",
+    "--nodes",
+    *(f"-{name}" for name in MAPPING_OPTIONS),
+    *(f"--{name}" for name in MAPPING_OPTIONS),
+)
 """Prefixes of launcher options with which a machine file places the ranks itself."""
 
 

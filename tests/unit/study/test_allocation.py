@@ -199,6 +199,18 @@ def test_mpiexec_is_told_the_machine_files_ranks_per_node(monkeypatch):
     assert allocation.placement_options(trial_of(4), machine) == ["-ppn", "2"]
 
 
+@pytest.mark.parametrize("dashes", ["-", "--"])
+@pytest.mark.parametrize(
+    "option", ["npernode 2", "npersocket 1", "bynode", "cpu-list 0,1", "map-by node"]
+)
+def test_a_machine_files_own_mapping_gets_no_second_one(monkeypatch, dashes, option):
+    monkeypatch.setattr(launch, "mpi_family", lambda _: "openmpi")
+    own = (dashes + option).split()
+    launcher = "mpiexec", "--host", "a:8,b:8", *own, "-n", "{ranks}"
+    machine = Machine(launcher=launcher, ranks_per_node=2)
+    assert allocation.placement_options(trial_of(4), machine) == []
+
+
 def test_open_mpi_gets_one_mapping_on_too_few_cores(slurm_job, monkeypatch):
     monkeypatch.setattr(launch, "mpi_family", lambda _: "openmpi")
     monkeypatch.setattr(provenance, "usable_cores", lambda: 2)
