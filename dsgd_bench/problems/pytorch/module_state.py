@@ -1,24 +1,35 @@
 """A copy of the state that a module's forward passes may change, for the warm-up."""
 
+from collections import OrderedDict, defaultdict
+from copy import copy
 from typing import Any
 
 import torch
 
+CONTAINERS = list, set, dict, OrderedDict, defaultdict
+"""Types whose entries are restored; a subclass may be read-only."""
+
+BOOKKEEPING = frozenset(vars(torch.nn.Module()))
+"""Attributes that every module has, whose containers belong to PyTorch."""
+
 
 class ModuleState:
-    """The buffers, tensors and numbers among the attributes of all submodules.
+    """The attributes and buffers of all submodules, and their containers' entries.
 
-    The values are kept on the host, because a GPU's memory is planned without them.
+    A cache is thus restored with its key, unless that is in a nested container. The
+    values are kept on the host, because a GPU's memory is planned without them.
     """
 
     def __init__(self, module: torch.nn.Module) -> None:
         self._attributes: list[tuple[torch.nn.Module, str, Any]] = []
         self._values: list[tuple[torch.Tensor, torch.Tensor]] = []
+        self._containers: list[tuple[Any, Any]] = []
         for owner in module.modules():
             attributes = vars(owner) | dict(owner.named_buffers(recurse=False))
             for name, value in attributes.items():
-                if isinstance(value, torch.Tensor | int | float | None):
-                    self._attributes.append((owner, name, value))
+                self._attributes.append((owner, name, value))
+                if type(value) in CONTAINERS and name not in BOOKKEEPING:
+                    self._containers.append((value, copy(value)))
                 if _holds_values(value):
                     self._values.append((value, value.to("cpu", copy=True)))
 
@@ -27,6 +38,12 @@ class ModuleState:
         for owner, name, value in self._attributes:
             if getattr(owner, name, value) is not value:
                 setattr(owner, name, value)
+        for container, entries in self._containers:
+            if isinstance(container, list):
+                container[:] = entries
+            else:
+                container.clear()
+                container.update(entries)
         for tensor, saved in self._values:
             if tensor.shape != saved.shape:
                 tensor.data = saved.to(tensor.device)
