@@ -199,7 +199,7 @@ def with_simulated_network(
             return nodes.NodeLayout().distribute(simulated)
 
         study = with_networks(regrouping.regroup(study, place), choose_network)
-        link_rates.check_simulated(study.trials, has_table=False)
+        link_rates.check_simulated(study.trials, study.tables, has_table=False)
     elif profile is not None:
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: omit the profile, "

@@ -1,19 +1,27 @@
 """The check that a simulated network has the link rates that name the columns."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.forms import DEFAULT_BANDWIDTH
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.spec.trial import Trial, format_bit_rate
 
 
-def check_simulated(trials: Iterable[Trial], *, has_table: bool) -> None:
+def check_simulated(
+    trials: Iterable[Trial], tables: Mapping[str, Any], *, has_table: bool
+) -> None:
     """Raise a `ConfigError` if a listed link rate exceeds the simulated network's.
 
     `has_table` says whether the study or an override describes that network.
+    The default rate is nobody's request, so the report only warns about it.
     """
+    has_list = isinstance(tables.get("large_messages", {}).get("bandwidth"), list)
     rates, limits = [], []
     for trial in trials:
+        if trial.slowdown.links.bandwidth == DEFAULT_BANDWIDTH and not has_list:
+            continue
         if trial.network and trial.cell.table == "large_messages":
             limit = trial.network.inter_node.bandwidth  # throttles act only on these
             if 0 < limit < trial.slowdown.links.bandwidth:

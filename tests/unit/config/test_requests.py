@@ -111,6 +111,17 @@ def test_a_condition_cannot_take_the_name_of_another_column(name):
         read_study(tables, {"study.ranks": 2, "axes.algorithms": ["allreduce"]})
 
 
+@pytest.mark.parametrize(
+    "change", [{"large_messages.throttled": True}, {"large_messages.padded": False}]
+)
+def test_only_a_listed_rate_must_fit_the_simulated_network(change):
+    slow = {"network.preset": "ethernet-10", "network.inter_node.bandwidth": 1e9}
+    trials = read(["large-messages"], slow | change).trials
+    assert 2.5e9 in {trial.slowdown.links.bandwidth for trial in trials}
+    with pytest.raises(ConfigError, match="have only 1 Gbit/s"):
+        read(["2.5Gbit"], slow)
+
+
 @pytest.mark.parametrize("slowdown", ["delays", "1Gbit"])
 def test_a_small_job_runs_a_condition_on_its_largest_size(slowdown):
     changes = {"axes.algorithms": ["allreduce"], "axes.slowdowns": [slowdown]}
