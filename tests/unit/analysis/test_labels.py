@@ -87,7 +87,8 @@ def test_close_learning_rates_are_distinct_in_every_output(tmp_path, monkeypatch
     for point in points:
         assert f"{point} " in result.terminal(columns=200)
         rate = point.removeprefix("adpsgd, lr ")
-        assert all(f"AD-PSGD (lr {rate})" in texts for texts in naming)
+        for texts in naming:  # a label may be wrapped, or be a part of a title
+            assert f"AD-PSGD (lr {rate})" in "|".join(texts).replace("\n", " ")
         called = f"adpsgd,ranks=4,slowdown=none,optimizer.lr={rate},seed=0"
         assert merits.count(f"FOM loss[{called}]") == 1
 

@@ -65,8 +65,8 @@ def test_plan_selects_ranks_and_names_those_that_the_study_lacks(capsys):
     line = "plan smoke --set study.ranks=2,4 --ranks 2,3"
     assert dispatch.main(line.split()) == 0
     selected = capsys.readouterr()
-    assert "no trial on 3 ranks" in selected.err
-    assert "--set study.ranks=2,3" in selected.err
+    assert "Requested, but left out: 3 ranks" in selected.out
+    assert "--set study.ranks=2,3" in selected.out
     assert dispatch.main(["plan", "smoke", "--set", "study.ranks=2"]) == 0
     assert capsys.readouterr().out.splitlines()[-1] == selected.out.splitlines()[-1]
 
