@@ -35,7 +35,8 @@ def test_all_jobs_share_one_target_after_a_requeue(slurm):
     slurm.start_now(job)
     wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
     traces = map(open_trace, slurm.folder.glob("results/sweep/*/trace.h5"))
-    assert [trace.trial.measure.target_loss for trace in traces] == [target] * 4
+    # On two nodes, SGP also runs with one worker per node.
+    assert [trace.trial.measure.target_loss for trace in traces] == [target] * 5
     slurm.dsgd_bench("report", "results/sweep")
     verdicts = read_verdicts(slurm.folder / "results/sweep")
     assert [bool(verdict["winner"]) for verdict in verdicts] == [True, True]
