@@ -233,7 +233,7 @@ def test_expanded_trial_fits_a_phone(visit):
     )
     assert reached == [True, True]
     assert trials == TRIALS
-    assert len(heights) == 3
+    assert len(heights) == 2  # the heat map, and the command that repeats the trial
     assert min(heights) > 20
     assert needed <= room
 
