@@ -27,8 +27,8 @@ def list_queue_pairs(fabric):
 
 
 def run_counted_steps(steps, worker, *arguments, start_clock=None):
-    if start_clock is None:  # the warm-up
-        return run_steps(steps, worker, *arguments)
+    if start_clock is None or worker.fabric.kind != "mpi":  # warm-up, simulated seeds
+        return run_steps(steps, worker, *arguments, start_clock=start_clock)
     before = set()
 
     def count_and_start(*clock_arguments):
