@@ -18,6 +18,8 @@ from tests.integration.compat.released_names import csv_rows
 
 pytestmark = pytest.mark.slow
 
+POINT_COLUMNS = ["paper", "panel", "line", "x", "y", "low", "high", "accuracy"]
+
 
 def test_quick_run_writes_its_files_and_is_not_repeated(command, capsys):
     arguments = "papers", "DASGD", "--quick", "-j", "1"
@@ -30,7 +32,9 @@ def test_quick_run_writes_its_files_and_is_not_repeated(command, capsys):
     verdicts = [row["verdict"] for row in csv.DictReader(table.splitlines())]
     assert verdicts == ["reproduced"] * 11
     assert (folder / "paper-dasgd.png").stat().st_size
-    panels = {row["panel"] for row in csv_rows(folder / "points.csv")}
+    points = csv_rows(folder / "points.csv")
+    assert list(points[0])[:8] == POINT_COLUMNS
+    panels = {row["panel"] for row in points}
     assert panels == {panel.title for panel in read_catalog().papers["dasgd"].panels}
     for name in PAPER_TABLES:
         released = csv_rows(unpack("32a2772e", Path("released")) / name)
