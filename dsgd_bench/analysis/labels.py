@@ -1,6 +1,6 @@
 """Short labels of a trial's settings, for tables and figures."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
@@ -185,11 +185,25 @@ def varying_fixed_keys(trials: Sequence["TrialInfo"]) -> list[str]:
 
     The forms and conditions that are a `CellSpec.addition` bring in no key that other
     trials have, and so rename none of these. Those with one worker per node bring in
-    only `GROUP_KEY`.
+    only `GROUP_KEY`. But in an unfinished study, any of them may be the only trial of
+    its size, condition or problem, whose key is then included.
     """
+    keys = set(_varying_without_additions(trials))
+    if any(trial.cell.addition or trial.cell.is_per_node for trial in trials):
+        for key in ("ranks", PARAMETERS_KEY, CONDITION_KEY):
+            if len({trial.factors.get(key) for trial in trials}) > 1:
+                keys.add(key)
+        forms = [trial for trial in trials if trial.cell.addition != "condition"]
+        for key in _varying_unsearched(forms):
+            if key.startswith(("problem.", ENV_PREFIX)):
+                keys.add(key)
+    return sorted(keys)
+
+
+def _varying_without_additions(trials: Sequence["TrialInfo"]) -> Iterable[str]:
     flat = [trial for trial in trials if not trial.cell.is_per_node]
     if 0 < len(flat) < len(trials):
-        return sorted({*varying_fixed_keys(flat), GROUP_KEY})
+        return {*_varying_without_additions(flat), GROUP_KEY}
     usual = [trial for trial in trials if not trial.cell.addition]
     if len(usual) in (0, len(trials)):
         return _varying_within_problems(trials)
@@ -200,10 +214,7 @@ def varying_fixed_keys(trials: Sequence["TrialInfo"]) -> list[str]:
             added.setdefault(trial.cell.condition, []).append(trial)
     for members in added.values():  # accumulation changes the reference batch
         keys |= set(_varying_within_problems(members)) - {REFERENCE_BATCH_KEY}
-    for key in (PARAMETERS_KEY, CONDITION_KEY):
-        if len({trial.factors.get(key) for trial in trials}) > 1:
-            keys.add(key)
-    return sorted(keys)
+    return keys
 
 
 def _varying_within_problems(trials: Sequence["TrialInfo"]) -> list[str]:

@@ -272,3 +272,23 @@ def test_optimizers_with_two_targets_are_not_ranked_together():
         cell = structs.replace(trial.cell, problem=index)
         trials.append(trial_info(structs.replace(trial, cell=cell), "sweep"))
     assert "measure.target.loss" in labels.varying_fixed_keys(trials)
+
+
+@pytest.mark.parametrize(
+    ("cell", "change", "key"),
+    [
+        ({"is_per_node": True}, "study.ranks=4", "ranks"),
+        ({"is_per_node": True}, "compute.parameters=100000", "compute.parameters"),
+        ({"is_per_node": True}, "problem.hidden=[8]", "problem.hidden"),
+        ({"addition": "form"}, "study.ranks=4", "ranks"),
+        ({"addition": "form"}, "problem.hidden=[8]", "problem.hidden"),
+        ({"addition": "condition"}, "study.ranks=4", "ranks"),
+    ],
+)
+def test_an_addition_that_finishes_first_is_a_case_of_its_own(cell, change, key):
+    study = STUDY | {"algorithm": {"kind": "sgp"}}
+    usual = read_study(study, ["study.ranks=2"]).trials[0]
+    added = read_study(study, ["study.ranks=2", change]).trials[0]
+    added = structs.replace(added, cell=structs.replace(added.cell, **cell))
+    trials = [trial_info(trial, "sweep") for trial in (usual, added)]
+    assert key in labels.varying_fixed_keys(trials)
