@@ -259,6 +259,8 @@ class ProblemExtras:
         As in `data.LabeledData`.
     caveats : sequence of str
         Warnings about the workload, for the report.
+    first_samples : sequence of list of float
+        Summaries of a workload's first samples, which every rank and trial must share.
     mixed_precision : str
         The settings of ``compute.precision = "mixed"``; empty with another precision.
     evaluated_samples : int or None
@@ -271,6 +273,7 @@ class ProblemExtras:
     fused = captures_graphs = False
     preprocessing: Mapping[str, NDArray[Any]] = MappingProxyType({})
     caveats: Sequence[str] = ()
+    first_samples: Sequence[list[float]] = ()
     mixed_precision = ""
     evaluated_samples: int | None = None
     can_stack_seeds = False

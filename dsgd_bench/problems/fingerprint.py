@@ -4,6 +4,7 @@ They are numbers compared with a tolerance, not hashes, because nodes with diffe
 processors round differently.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -37,7 +38,10 @@ def probe_batches(samples: int, batch: int) -> NDArray[np.intp]:
 def fingerprint(problem: Problem, batch: int) -> Fingerprint:
     """Summarize the initial model and, for a plug-in problem, the data."""
     sizes = [[0.0, float(problem.samples), float(problem.dimension)]]
-    parts = {"sizes": sizes, "initial models": [_summary(to_host(problem.initial()))]}
+    parts = {
+        "sizes": sizes,
+        "initial models": [summarize_array(to_host(problem.initial()))],
+    }
     if isinstance(problem, PluginProblem):
         with user_errors(f"problem {problem.name}"), np.errstate(all="ignore"):
             parts["data"] = _data_summaries(problem, batch)
@@ -47,18 +51,21 @@ def fingerprint(problem: Problem, batch: int) -> Fingerprint:
 def first_difference(left: Fingerprint, right: Fingerprint) -> str:
     """Return the name of the first part that differs, or an empty string."""
     return next(
-        (part for part in left if not _summaries_match(left[part], right[part])), ""
+        (part for part in left if not summaries_match(left[part], right[part])), ""
     )
 
 
-def _summaries_match(lefts: list[list[float]], rights: list[list[float]]) -> bool:
+def summaries_match(
+    lefts: Sequence[list[float]], rights: Sequence[list[float]]
+) -> bool:
+    """Return whether two lists of summaries are equal, up to rounding."""
     return len(lefts) == len(rights) and all(
         np.allclose(left, right, rtol=0, atol=RELATIVE_TOLERANCE * left[0])
         for left, right in zip(lefts, rights, strict=True)
     )
 
 
-def _summary(array: NDArray[Any]) -> list[float]:
+def summarize_array(array: NDArray[Any]) -> list[float]:
     """Return the norm and two fixed projections; non-finite elements count as zero."""
     stride = max(1, array.size // SUMMARY_ELEMENTS)
     values = array.flat[::stride].astype(np.float64)
@@ -76,7 +83,7 @@ def _data_summaries(problem: PluginProblem, batch: int) -> list[list[float]]:
     """
     before = _attribute_summaries(problem)
     first, second = (_gradient_summaries(problem, batch) for _ in range(2))
-    if _summaries_match(first, second):
+    if summaries_match(first, second):
         return first
     if problem.has_evaluate:  # it may have scratch arrays, too
         problem.evaluate([problem.initial()])
@@ -91,13 +98,13 @@ def _gradient_summaries(problem: PluginProblem, batch: int) -> list[list[float]]
     with seeded(0):
         for indices in probe_batches(problem.samples, batch):
             problem.gradient(x, indices, out)
-            summaries.append(_summary(out))
+            summaries.append(summarize_array(out))
     return summaries
 
 
 def _attribute_summaries(problem: PluginProblem) -> dict[str, list[float]]:
     return {
-        name: _summary(value)
+        name: summarize_array(value)
         for name, value in problem.attributes().items()
         if isinstance(value, np.ndarray) and value.dtype.kind in "biuf"
     }

@@ -1,6 +1,10 @@
 """Consistency of plug-ins across processes: same data, initial model and graph."""
 
 import zlib
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.errors import ConfigError
@@ -8,7 +12,13 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.graphs import Graph
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
-from dsgd_bench.problems.fingerprint import Fingerprint, fingerprint, first_difference
+from dsgd_bench.problems.base import extras_of
+from dsgd_bench.problems.fingerprint import (
+    Fingerprint,
+    fingerprint,
+    first_difference,
+    summaries_match,
+)
 from dsgd_bench.spec.trial import Trial
 
 REMEDY = (
@@ -16,6 +26,15 @@ REMEDY = (
     "inside the plug-in's class or function, and do not depend on the clock, the host "
     "or the order of a set"
 )
+
+UNEQUAL_SAMPLES = (
+    "The workload returns different samples each time it is built, so ranks and "
+    "algorithms do not train on the same data. Seed every random number generator that "
+    "it creates, and sort any file listing."
+)
+
+_earlier_samples: dict[bytes, Sequence[list[float]]] = {}
+"""Problem and seed -> the first samples of its first trial in this process."""
 
 Fingerprints = dict[str, Fingerprint]
 """Subject of an error message, such as ``"problem Line@3fa2c17b"`` -> fingerprint."""
@@ -65,3 +84,20 @@ def check_ranks_agree(trial: Trial, problem: Problem, fabric: Fabric) -> None:
         message, lambda messages: next(filter(None, messages), "")
     ):
         raise ConfigError(message)
+
+
+def compare_samples(
+    trial: Trial, problem: Problem, gather: Callable[[Any], list[Any]]
+) -> list[str]:
+    """Return a warning if a workload's samples differ between ranks or trials.
+
+    This is collective. A difference is no error, because other processors may decode
+    or resize an image differently.
+    """
+    own = extras_of(problem).first_samples
+    key = msgspec.json.encode((trial.problem, trial.inputs, trial.seed))
+    earlier = _earlier_samples.setdefault(key, own)
+    for samples in gather(own):
+        if earlier and samples and not summaries_match(earlier, samples):
+            return [UNEQUAL_SAMPLES]
+    return []

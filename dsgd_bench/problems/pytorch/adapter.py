@@ -584,6 +584,8 @@ class TorchProblem(ProblemExtras):
             with self._context.on_stream():
                 if not self._task.is_reproducible():
                     self.caveats.append(PRIVATE_RANDOMNESS)
+                elif self._usage.trains:
+                    self.first_samples = self._task.summarize_first_samples()
         self._release_vectors()
 
     def _calibrate(self, task: WorkloadTask) -> None:

@@ -11,6 +11,7 @@ import torch
 from torch.utils.data import default_collate
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.problems.fingerprint import summarize_array
 from dsgd_bench.problems.pytorch.loader import seed_python_and_numpy
 from dsgd_bench.problems.pytorch.loader_pool import LoaderPool, Request
 from dsgd_bench.problems.pytorch.task import (
@@ -113,6 +114,14 @@ class DatasetSamples:
             a.shape == b.shape and bool(((a == b) | (a.isnan() & b.isnan())).all())
             for a, b in zip(first, second, strict=False)
         )
+
+    def summarize_first(self) -> list[list[float]]:
+        """Return a summary of each tensor of the first samples."""
+        batch = self._collate_seeded(np.arange(min(2, self._length)))
+        return [
+            summarize_array(tensor.detach().cpu().real.double().numpy())
+            for tensor in _tensors(batch)
+        ]
 
     def _batches(self, indices: Indices, size: int, share: slice) -> Iterator[Batch]:
         order = np.random.default_rng(0).permutation(indices)

@@ -240,6 +240,13 @@ class WorkloadTask:
         """Return whether equal seeds give equal samples."""
         return all(samples.is_reproducible() for samples in self._sets)
 
+    def summarize_first_samples(self) -> list[list[float]]:
+        """Return summaries of the first training and validation samples."""
+        summaries = []
+        for samples in self._sets:
+            summaries += samples.summarize_first()
+        return summaries
+
     def _find_broadcasts(self) -> Iterator[str]:
         def first_batch(samples: DatasetSamples) -> Batch:
             count = min(len(samples), samples.evaluation_batch, PROBED_SAMPLES)

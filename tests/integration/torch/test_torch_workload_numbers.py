@@ -177,6 +177,11 @@ def augmented(private: bool = False, evaluated: int = 4):
         loss=F.mse_loss,
         evaluation_batch=evaluated,
     )
+
+
+def generated(is_seeded: bool):
+    x = torch.tensor(np.random.default_rng(0 if is_seeded else None).random((8, 3)))
+    return dict(model=nn.Linear(3, 1), train=list(zip(x, x[:, :1])), loss=F.mse_loss)
 """
 
 
@@ -311,6 +316,20 @@ def test_no_augmentation_repeats_and_a_private_generator_is_reported(source, tmp
         distinct.append(len(set(draws)))
     assert distinct[1] - distinct[0] == 2 * 20
     assert sum("global generators" in text for text in results.warnings) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_seeded", [False, True])
+@pytest.mark.parametrize("command", ["simulate", "run"])
+def test_samples_that_differ_between_ranks_or_trials_are_reported(
+    source, tmp_path, command, is_seeded
+):
+    tables = study(source, "generated", is_seeded=is_seeded)
+    if command == "simulate":  # its ranks share one workload
+        tables["algorithm"]["kind"] = ["allreduce", "sgp"]
+    results = getattr(dsgd_bench, command)(tables, results=tmp_path, progress=False)
+    warnings = [text for text in results.warnings if "different samples" in text]
+    assert len(warnings) == (0 if is_seeded else 1)
 
 
 @pytest.mark.slow
