@@ -157,6 +157,7 @@ def weights_that_were_changed_in_a_checkpoint_are_kept(folder):
     for train in runs.FRAMEWORKS:
         saved = Run(folder / train.__name__, *DILOCO)
         train(saved)
+        dist.barrier()  # every rank reads the checkpoints after training
         if get_rank() == 0:
             for path in saved.folder.glob("*/model.safetensors"):
                 save_file(load_file(path) | SHIFTED, path.with_suffix(".new"))
