@@ -1,5 +1,7 @@
 """A workload whose module and data set change with every gradient."""
 
+from typing import ClassVar
+
 import numpy as np
 import torch
 
@@ -9,12 +11,14 @@ from dsgd_bench.pytorch import Workload
 class StatefulModel(torch.nn.Module):
     """Has every kind of state, and lists the batch sizes of its gradients."""
 
+    sizes: ClassVar = []  # the warm-up would restore a list of the instance
+
     def __init__(self):
         super().__init__()
         self.norm, self.linear = torch.nn.BatchNorm1d(3), torch.nn.Linear(3, 2)
         self.register_buffer("in_place", torch.zeros(1))
         self.register_buffer("assigned", torch.zeros(1))
-        self.calls, self.generator, self.sizes = 0, torch.Generator(), []
+        self.calls, self.generator = 0, torch.Generator()
 
     def forward(self, inputs):
         if self.training and torch.is_grad_enabled():
