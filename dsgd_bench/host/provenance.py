@@ -319,6 +319,8 @@ def _git(folder: Path, *arguments: str) -> str | None:
     try:
         process = subprocess.run(
             ["git", "-C", str(folder), *arguments],
+            # Otherwise a killed run can leave .git/index.lock in the user's checkout.
+            env=os.environ | {"GIT_OPTIONAL_LOCKS": "0"},
             capture_output=True,
             check=True,
             text=True,

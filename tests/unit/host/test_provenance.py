@@ -132,6 +132,14 @@ def test_a_changed_checkout_is_dirty(checkout):
     assert provenance.git_commit(checkout).dirty is True
 
 
+def test_the_index_of_the_checkout_is_not_rewritten(checkout):
+    index = checkout.parent / ".git/index"
+    before = index.read_bytes()
+    os.utime(checkout / "provenance.py", (0, 0))  # a plain `git status` would store it
+    assert provenance.git_commit(checkout).dirty is False
+    assert index.read_bytes() == before
+
+
 def test_installation_inside_an_unrelated_checkout_has_no_commit(checkout):
     installed = checkout.parent / "venv" / "dsgd_bench"
     installed.mkdir(parents=True)
