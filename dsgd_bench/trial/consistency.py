@@ -29,8 +29,9 @@ REMEDY = (
 
 UNEQUAL_SAMPLES = (
     "The workload returns different samples each time it is built, so ranks and "
-    "algorithms do not train on the same data. Seed every random number generator that "
-    "it creates, and sort any file listing."
+    "algorithms do not see the same training or validation data. Sort any set or file "
+    "listing, seed your own random number generators, and draw from the global ones "
+    "only inside the workload's function."
 )
 
 _earlier_samples: dict[bytes, Sequence[list[float]]] = {}
