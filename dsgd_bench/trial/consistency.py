@@ -92,8 +92,8 @@ def compare_samples(
 ) -> list[str]:
     """Return a warning if a workload's samples differ between ranks or trials.
 
-    This is collective. A difference is no error, because other processors may decode
-    or resize an image differently.
+    This is collective. A difference is not an error, because other processors may
+    decode or resize an image differently.
     """
     own = extras_of(problem).first_samples
     key = msgspec.json.encode((trial.problem, trial.inputs, trial.seed))
