@@ -38,6 +38,13 @@ COMMANDS = {
     "sweep": ["grid.toml"],
     "corrected": [ONE_CONDITION, f"{ONE_CONDITION} --set measure.target.loss=1.7"],
 }
+if __version__ in ("0.11.0", "0.12.0"):  # they disagree on the column `printed`
+    COMMANDS = {
+        "sweep": [
+            "sweep --algorithms sgp --slowdowns none,4x --set study.ranks=2"
+            " --set measure.target.loss=2.0 --set study.budget.samples=80"
+        ]
+    }
 
 if __name__ == "__main__":
     Path("grid.toml").write_text(STUDY)

@@ -12,7 +12,7 @@ NAMES = {
 """Release -> section -> its recorded names."""
 
 RELEASES = list(NAMES)
-LATEST = "58671c7d"
+LATEST = "5c3c2c82"
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -45,6 +45,7 @@ TRACE_FORMATS = {
     "trace-15": 15,
     "58671c7d": 15,
     "trace-16": 16,
+    "5c3c2c82": 16,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -61,6 +62,7 @@ CHECKPOINT_FORMATS = {
     "e80bf62c": 5,
     "4929da95": 6,
     "58671c7d": 7,
+    "5c3c2c82": 8,
 }
 LONG_TRIAL_FORMATS = {
     "long-trials-0.4.0": 3,
@@ -175,6 +177,7 @@ RAISED_RULES = {
     "e80bf62c": {},
     "4929da95": {},
     "58671c7d": {},
+    "5c3c2c82": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

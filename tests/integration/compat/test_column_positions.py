@@ -86,6 +86,7 @@ def test_new_settings_are_appended_in_the_order_of_their_releases(released, tmp_
         "e80bf62c",
         "4929da95",
         "58671c7d",
+        "5c3c2c82",
     ],
 )
 def test_every_file_of_a_released_report_keeps_its_positions(release, tmp_path):

@@ -1,5 +1,6 @@
 """The public interface and the stored data of the releases that need PyTorch."""
 
+import json
 import runpy
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.compat import formats
 from dsgd_bench.problems.pytorch import state_dict
-from tests.integration.compat import interface, layout_samples, layouts
+from tests.integration.compat import interface, layout_samples, layouts, workload_pilots
 from tests.integration.compat.released_data import (
     INTERFACE_NAMES,
     read_interface,
@@ -82,15 +83,33 @@ def test_a_released_synthetic_trial_is_not_run_again(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.ci
+@pytest.mark.parametrize(
+    ("fixture", "command"),
+    [
+        ("sweep-0.11.0", ("simulate", *WORKLOAD)),
+        ("pilots-0.12.0", workload_pilots.SIMULATE),
+    ],
+)
 def test_a_stored_pilot_of_a_workload_keeps_its_trials(
-    tmp_path, monkeypatch, capsys, no_figures
+    fixture, command, tmp_path, monkeypatch, capsys, no_figures
 ):
-    monkeypatch.chdir(unpack("sweep-0.11.0", tmp_path))
+    monkeypatch.chdir(unpack(fixture, tmp_path))
     before = {path: path.read_bytes() for path in Path().rglob("trace.h5")}
-    assert dispatch.main(["simulate", *WORKLOAD]) == 0
+    assert dispatch.main([*command]) == 0
     assert {path: path.read_bytes() for path in Path().rglob("trace.h5")} == before
     printed = capsys.readouterr().out.splitlines()
     names = {line.split()[1] for line in printed if line.startswith("FOM ")}
     recorded = Path("workload.fom").read_text().splitlines()
     assert recorded
     assert {line.split()[1] for line in recorded} <= names
+
+
+@pytest.mark.slow
+def test_an_unfinished_pilot_resumes_as_under_its_release(
+    tmp_path, monkeypatch, no_figures
+):
+    monkeypatch.chdir(unpack("pilots-0.12.0", tmp_path))
+    assert dispatch.main([*workload_pilots.SIMULATE, "--results=unfinished"]) == 0
+    recorded = json.loads(Path("resumed.json").read_text())
+    assert recorded
+    assert workload_pilots.list_trials("unfinished") == recorded
