@@ -1,19 +1,23 @@
 """The forms and conditions of a model that is larger than ``[large_messages]``."""
 
+from collections.abc import Sequence
+
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.cells import conditions, forms, protocols, resolve
 from dsgd_bench.config.validation.ballast_checks import compresses
-from dsgd_bench.spec.trial import AlgorithmSpec, Study
+from dsgd_bench.spec.forms import LargeMessagesSpec
+from dsgd_bench.spec.trial import AlgorithmSpec, Study, Trial
 
 
 def fit_to_model(study: Study) -> Study:
-    """Return the study itself, unless its model should not be padded.
+    """Return the study itself, unless its model needs other forms or no padding.
 
-    That holds if it exceeds ``large_messages.parameters``, or if it is a workload and
-    one of the algorithms compresses.
+    A model that exceeds ``large_messages.parameters`` gets the forms for large messages
+    in every condition, even if the study has no condition of that table. It is not
+    padded, and neither is a workload if one of the algorithms compresses.
 
     Raises
     ------
@@ -21,23 +25,35 @@ def fit_to_model(study: Study) -> Study:
         If a problem cannot be built.
     """
     options = conditions.read_options(study.tables)
-    if not options or resolve.read_sources(study.tables, study.path.parent).is_searched:
+    form_options = forms.read_options(study.tables)
+    takes_forms = bool(form_options) and protocols.takes_additions(study.tables)
+    lacks_forms = takes_forms and not (form_options and form_options.large_model)
+    if not (options or lacks_forms):
+        return study
+    if resolve.read_sources(study.tables, study.path.parent).is_searched:
         return study
     if conditions.read_further(study.tables).has_own_size:
         return study
-    from dsgd_bench.study import plan  # other studies need no problem to be read
 
     large = [x for x in study.trials if x.cell.table == conditions.LARGE_MESSAGES]
-    examples = {repr(trial.problem): trial for trial in large if trial.repeat == 0}
-    sizes = (plan.build_problem(trial).dimension for trial in examples.values())
-    if all(size <= options.parameters for size in sizes):
-        is_padded = any(trial.compute.parameters for trial in large)
-        if is_padded and options.padded and _list_compressing(study):
-            return read_study(study, {"large_messages.padded": False})
-        return study
-    if forms.FORMS in study.tables and protocols.takes_additions(study.tables):
-        return read_study(study, {"forms.large_problem": True})
-    return read_study(study, {"large_messages.parameters": 0})
+    limit = (options or LargeMessagesSpec()).parameters
+    if _count_parameters(study.trials if lacks_forms else large) > limit:
+        if takes_forms:
+            return read_study(study, {"forms.large_problem": True})
+        return read_study(study, {"large_messages.parameters": 0})
+    is_padded = any(trial.compute.parameters for trial in large)
+    if is_padded and options and options.padded and _list_compressing(study):
+        return read_study(study, {"large_messages.padded": False})
+    return study
+
+
+def _count_parameters(trials: Sequence[Trial]) -> int:
+    """Return the size of the largest model that these trials communicate."""
+    from dsgd_bench.study import plan  # other studies need no problem to be read
+
+    examples = {repr(x.problem): x for x in trials if x.repeat == 0 and x.ranks > 1}
+    sizes = [plan.build_problem(trial).dimension for trial in examples.values()]
+    return max(sizes, default=0)
 
 
 def _list_compressing(study: Study) -> list[str]:
@@ -69,11 +85,12 @@ def describe_change(fitted: Study) -> str:
             "own size on slow links, for all algorithms"
         )
     reason = "the model has more parameters than [large_messages], so"
+    added = "every condition also tries overlap, 16 bits and accumulation"
     if options:
-        return (
-            f"{reason} it keeps its size there, and every condition also tries "
-            "overlap, 16 bits and accumulation"
-        )
+        return f"{reason} it keeps its size there, and {added}"
+    if has_own_size:
+        limit = LargeMessagesSpec().parameters
+        return f"the model has more than {limit:,} parameters, so {added}"
     return (
         f"{reason} that condition is left out: set forms.large_model = true to overlap "
         "and send 16 bits in the others"
