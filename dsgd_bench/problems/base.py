@@ -268,6 +268,8 @@ class ProblemExtras:
     can_stack_seeds : bool
         Whether a `Stackable` problem has the same data for every seed, so that one
         instance can train the models of several seeds.
+    can_run : bool
+        Whether gradients and losses can be computed; otherwise only sizes are known.
     """
 
     fused = captures_graphs = False
@@ -277,6 +279,7 @@ class ProblemExtras:
     mixed_precision = ""
     evaluated_samples: int | None = None
     can_stack_seeds = False
+    can_run = True
 
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""

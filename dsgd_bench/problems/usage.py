@@ -1,5 +1,6 @@
 """The use that a trial makes of a PyTorch model, which limits how it is probed."""
 
+import math
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -7,6 +8,9 @@ from dsgd_bench.spec.trial import Trial
 
 PROBE_BATCHES = (2, 32, 96)
 """Batch sizes tried in turn, because a module may need a minimum size for training."""
+
+MAX_PLANNED_PARAMETERS = 50_000_000
+"""The largest model that planning runs, which takes about ten times its memory."""
 
 
 @dataclass(frozen=True)
@@ -25,6 +29,8 @@ class Usage:
         Whether it is trained and evaluated. A benchmark only times its gradients.
     is_marked : bool
         Whether markers overwrite some elements of the model vector.
+    max_parameters : float
+        A model with more parameters, including frozen ones, does not run here either.
     """
 
     batch: int = PROBE_BATCHES[-1]
@@ -32,6 +38,7 @@ class Usage:
     runs: bool = True
     trains: bool = True
     is_marked: bool = False
+    max_parameters: float = math.inf
 
     @classmethod
     def in_trial(cls, trial: Trial) -> Self:
@@ -47,7 +54,11 @@ class Usage:
     @classmethod
     def in_plan(cls, trial: Trial) -> Self:
         """Return the usage in planning, which is on the CPU, often of a login node."""
-        return replace(cls.in_trial(trial), runs=trial.compute.device == "cpu")
+        return replace(
+            cls.in_trial(trial),
+            runs=trial.compute.device == "cpu",
+            max_parameters=MAX_PLANNED_PARAMETERS if trial.trains else math.inf,
+        )
 
     @property
     def probe_batches(self) -> list[int]:

@@ -14,6 +14,7 @@ from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
+from dsgd_bench.problems.base import extras_of
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
 from dsgd_bench.study import memory, plan
@@ -72,6 +73,14 @@ def estimate_trial(
         return None
 
 
+def can_time(trial: Trial) -> bool:
+    """Return whether planning may compute a trial's gradients, to time them."""
+    if trial.compute.device != "cpu" or trial.reads_images:
+        return False
+    is_module = trial.problem.kind == "torch"
+    return not is_module or extras_of(plan.build_problem(trial)).can_run
+
+
 def estimate_evaluation(trial: Trial) -> float:
     """Return the CPU time of one evaluation, for a trial on the CPU."""
     return _time_problem(_isolate_problem(trial).to_json())[1]
@@ -83,7 +92,7 @@ def estimate_gradient(trial: Trial) -> float:
 
 
 def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | None:
-    if trial.compute.device != "cpu" or trial.reads_images:
+    if not can_time(trial):
         if trial.network:
             return None
         return plan.estimate_cost(trial, machine=machine).seconds

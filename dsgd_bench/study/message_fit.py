@@ -30,9 +30,8 @@ def fit_to_model(study: Study) -> Study:
     lacks_forms = takes_forms and not (form_options and form_options.large_model)
     if not (options or lacks_forms):
         return study
-    if resolve.read_sources(study.tables, study.path.parent).is_searched:
-        return study
-    if conditions.read_further(study.tables).has_own_size:
+    is_searched = resolve.read_sources(study.tables, study.path.parent).is_searched
+    if is_searched or conditions.read_further(study.tables).has_own_size:
         return study
 
     large = [x for x in study.trials if x.cell.table == conditions.LARGE_MESSAGES]

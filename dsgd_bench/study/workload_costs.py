@@ -56,8 +56,8 @@ def uses_gpus(study: Study, machine: Machine) -> bool:
 
 
 def find_gradient_seconds(trial: Trial) -> float | None:
-    """Return the emulated or the timed seconds of a gradient; None on a GPU."""
-    if trial.compute.seconds or trial.compute.device != "cpu":
+    """Return the emulated or the timed seconds of a gradient; None if it is unknown."""
+    if trial.compute.seconds or not durations.can_time(trial):
         return trial.compute.seconds or None
     return durations.estimate_gradient(trial)
 

@@ -164,6 +164,8 @@ class TorchProblem(ProblemExtras):
         self.preprocessing = {} if data is None else data.preprocessing
         self.optimum: float | None = None
         self._module = task.module
+        size = sum(parameter.numel() for parameter in self._module.parameters())
+        self.can_run = usage.runs and size <= usage.max_parameters
         if usage.trains:  # a benchmark's times do not depend on the weights
             claim_parameters(task.module, self._subject)
         self.caveats: list[str] = []
@@ -181,7 +183,7 @@ class TorchProblem(ProblemExtras):
         self._least_batch = 0
         self._position: tuple[int, int] | None = None
         self._loaded: tuple[int, bytes, Batch] | None = None
-        if usage.runs:
+        if self.can_run:
             self._probe()
             if usage.is_marked:
                 self._hide_markers(flat)
@@ -190,7 +192,7 @@ class TorchProblem(ProblemExtras):
         """Move the module to its device; a frozen base grows only where it must."""
         module, placement = self._module, self._placement
         unconverted = set()
-        if not self._usage.runs:
+        if not self.can_run:
             unconverted = {p for p in module.parameters() if not p.requires_grad}
         elif not self._usage.trains:
             unconverted = find_autocast_weights(module, placement.autocast_dtype)
@@ -231,8 +233,8 @@ class TorchProblem(ProblemExtras):
 
     @property
     def updates_buffers(self) -> bool:
-        """Whether training changes a buffer, such as the statistics of its batches."""
-        return self._buffers.are_updated
+        """Whether training may change a buffer, such as its batches' statistics."""
+        return not self.can_run or self._buffers.are_updated
 
     @property
     def sums_loss(self) -> bool:

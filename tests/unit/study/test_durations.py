@@ -56,6 +56,7 @@ def test_ranks_that_share_a_core_set_up_one_after_another(monkeypatch):
     changes = "algorithm.kind=allreduce", "slowdown.kind=none", "study.ranks=8"
     (trial,) = read_study("sweep", changes).trials
     monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 9640))
+    monkeypatch.setattr(durations, "can_time", lambda _: True)
     estimates = {}
     for cores in (2, 8, 64):
         monkeypatch.setattr(durations.provenance, "usable_cores", lambda n=cores: n)
@@ -72,6 +73,7 @@ def test_each_launch_of_a_pytorch_trial_imports_pytorch(monkeypatch):
     cost = plan.estimate_cost(trial)
     monkeypatch.setattr(plan, "estimate_cost", lambda *_, **__: cost)
     monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 9640))
+    monkeypatch.setattr(durations, "can_time", lambda _: True)
     monkeypatch.setattr(durations.provenance, "usable_cores", lambda: 2)
     trial = structs.replace(trial, problem=structs.replace(trial.problem, kind="torch"))
     launches = 1 + plan.count_probes(trial)
