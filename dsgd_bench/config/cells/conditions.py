@@ -8,7 +8,6 @@ To add a condition to the sweep:
 1. Write a table ``[conditions."NAME"]`` in the study, which for the shipped sweep is
    ``configs/sweep.toml``. It may set the `CONDITION_KEYS`, and needs no code:
    ``--slowdowns NAME`` selects it, and the answer gets a line and a column for it.
-   In the shipped sweep, it joins every default run, and changes the published answers.
    A new way to slow a rank is first added to `slowdowns.kinds`.
 2. If the condition depends on a trial's settings, as large messages do, return it from
    `FurtherConditions.derive` instead. Give its `CellSpec` a name, a ``table`` and
@@ -17,6 +16,10 @@ To add a condition to the sweep:
    `overrides.slowdown_names`, and select its tables in `overrides.axes`.
 4. Check the trials with ``dsgd-bench plan sweep``, and run ``make test``. Forms follow
    from the condition's settings; see `forms`.
+5. A condition of the shipped sweep joins every default run. Update the tests that pin
+   that run: its checksum in ``tests/unit/cli/test_sweep_trials.py``, and its lines in
+   ``tests/unit/report/answer/``. Then mark the published answers as due; see
+   ``results/README.md``.
 """
 
 import math

@@ -1,7 +1,8 @@
 """The check of a study's request against its trials, once after the expansion.
 
 Every algorithm, slowdown, link rate, condition and size that the study or an override
-names is a `Subject`. One that no trial has becomes an `Omission`.
+names is a `Subject`. One that no trial has becomes an `Omission`. The sizes and
+conditions of a shipped study are only defaults, which nobody has requested.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -113,9 +114,16 @@ def check(
     if overrides.keys() & {axes.AXES, "slowdown", LARGE_MESSAGES, CONDITIONS}:
         renewed |= {"slowdown", "link rate", "condition"}
     omissions = _find_omissions(study, expansion, written, kinds)
+    if is_shipped_study(study.path) and not _names_conditions(overrides):
+        omissions = [x for x in omissions if x.axis != "condition"]
     omissions += [x for x in earlier if not (x.axis in renewed or x.condition)]
     omissions = remove_fulfilled(omissions, study.trials)
     return structs.replace(study, omissions=tuple(omissions))
+
+
+def _names_conditions(overrides: Table) -> bool:
+    has_table = LARGE_MESSAGES in overrides or CONDITIONS in overrides
+    return has_table or "slowdowns" in overrides.get(axes.AXES, {})
 
 
 def _find_omissions(
@@ -126,7 +134,9 @@ def _find_omissions(
         for subject in list_subjects(trial):
             reasons.setdefault(subject, reason)
 
-    requested = _list_deselected(written, study.tables)
+    requested: dict[Subject, str] = {}
+    if not is_shipped_study(study.path):
+        requested |= _list_deselected(written, study.tables)
     requested |= _list_table_values(study, expansion)
     for trial in expansion.built:
         kind = trial.algorithm.kind

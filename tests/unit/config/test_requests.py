@@ -55,6 +55,29 @@ def test_an_algorithm_that_cannot_run_is_named_with_the_reason(slowdowns, expect
         assert "falsify the compression" in requests.describe(each.omissions)
 
 
+@pytest.mark.parametrize(
+    ("changes", "is_requested"),
+    [
+        ({"axes.slowdowns": ["4x"]}, False),
+        ({"slowdown.kind": "none"}, False),
+        ({"study.ranks": 1}, False),
+        ({"study.ranks": 1, "axes.slowdowns": ["none", "slow GPUs"]}, True),
+    ],
+)
+def test_a_shipped_condition_is_requested_only_by_name(
+    changes, is_requested, tmp_path, monkeypatch
+):
+    path = tmp_path / "sweep.toml"
+    table = '[conditions."slow GPUs"]\ncompute.seconds = 0.02\n'
+    path.write_text(shipped.study_file("sweep").read_text() + table)
+    changes = {"axes.algorithms": ["allreduce"], "study.ranks": 2} | changes
+    assert "slow GPUs" in list_left_out(read_study(path, changes))  # in a user's copy
+    monkeypatch.setattr(shipped, "STUDIES", tmp_path)
+    study = read_study(path, changes)
+    for each in study, read_study(study):
+        assert list_left_out(each) == ({"slow GPUs"} if is_requested else set())
+
+
 def test_the_control_is_left_out_only_if_it_is_named():
     assert not read(["delays"]).omissions
     study = read(["delays"], {"axes.algorithms": ["independent"]})
