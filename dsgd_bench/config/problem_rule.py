@@ -4,7 +4,8 @@ It is part of the trial id, like an algorithm's `rule`, so that results of diffe
 versions are never mixed. Version 2 seeds PyTorch's random numbers by rank and step,
 pools a workload's losses by their own denominators, and computes one gradient per rank
 of a simulated group. Version 3 overlaps the reduction within a group with the backward
-pass, which changes only times. A trial has the last version that applies to it.
+pass, which changes only times. Version 4 gives each rank of a group the non-IID shard
+that it has without groups. A trial has the last version that applies to it.
 """
 
 from msgspec import structs
@@ -19,6 +20,8 @@ KEYS = ("problem_rule", "ranks_per_worker_rule")
 def current(trial: Trial) -> int:
     """Return the problem rule by which this version runs a trial."""
     problem = trial.problem
+    if trial.ranks_per_worker > 1 and problem.shards.by != "even":
+        return 4
     if trial.ranks_per_worker > 1 and registry.is_layered(problem):
         return 3
     is_users = registry.runs_users_torch_code(problem)

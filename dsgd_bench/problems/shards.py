@@ -34,7 +34,8 @@ class Batches:
     With ``"dirichlet"`` (non-IID), each rank keeps the shard assigned by
     `partition_dirichlet`, reshuffles it for every pass, and drops the samples left
     after the last full batch. A shard smaller than one batch is shuffled for every
-    batch and repeated to fill it.
+    batch and repeated to fill it. The batch of a worker of several ranks joins the
+    batches that its ranks would draw without groups, so grouping moves no data.
 
     Parameters
     ----------
@@ -56,6 +57,8 @@ class Batches:
     is_nominal : bool
         Whether the gradient reads no sample. A batch then has any size, and all its
         indices are zero, so that no time is spent on shuffling.
+    group_size : int
+        MPI ranks per worker. `ranks`, `rank` and `batch` then refer to the workers.
 
     Attributes
     ----------
@@ -80,6 +83,7 @@ class Batches:
         seed: int = 0,
         accumulation: int = 1,
         is_nominal: bool = False,
+        group_size: int = 1,
     ) -> None:
         self._is_nominal = is_nominal and shards_by == "even"
         if not self._is_nominal:
@@ -93,7 +97,21 @@ class Batches:
         samples = ranks * batch if self._is_nominal else problem.samples
         self._batches_per_round = ranks
         self._position_in_round = rank
-        if shards_by == "dirichlet" and problem.labels is not None:
+        self._members: list[Batches] = []
+        if shards_by == "dirichlet" and group_size > 1:
+            for member in range(rank * group_size, (rank + 1) * group_size):
+                own = Batches(
+                    problem,
+                    ranks=ranks * group_size,
+                    rank=member,
+                    batch=batch // group_size,
+                    shards_by=shards_by,
+                    alpha=alpha,
+                    seed=seed,
+                    accumulation=accumulation,
+                )
+                self._members.append(own)
+        elif shards_by == "dirichlet" and problem.labels is not None:
             labels = np.ascontiguousarray(problem.labels, np.int64).tobytes()
             self._shard = _cached_shards(labels, ranks, alpha, seed)[rank]
             samples = len(self._shard)
@@ -120,6 +138,8 @@ class Batches:
 
         With accumulation, `step` counts micro-batches, also in `global_indices`.
         """
+        if self._members:
+            return np.concatenate([member.indices(step) for member in self._members])
         step, part = divmod(step, self._accumulation)
         position = self._offset + step * self._stride + self._position_in_round
         return self._at(position * self._accumulation + part)

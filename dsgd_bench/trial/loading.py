@@ -37,6 +37,7 @@ def worker_batches(trial: Trial, problem: Problem, rank: int, size: int) -> Batc
         seed=trial.seed,
         accumulation=trial.compute.accumulation,
         is_nominal=trial.benchmark is not None and not reads_samples,
+        group_size=trial.ranks_per_worker,
     )
 
 

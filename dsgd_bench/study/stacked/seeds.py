@@ -101,7 +101,10 @@ def build_trial(trial: Trial, run: RunMetrics) -> Trial:
     )
     if run.trial.is_all_reduce and trial.problem.shards.by == "even":
         return _as_one_rank(simulated, workers * trial.mean_step_batch, problem.samples)
-    if facts.synchronous:
+    groups_have_shards = (
+        trial.ranks_per_worker > 1 and trial.problem.shards.by != "even"
+    )
+    if facts.synchronous and not groups_have_shards:
         return simulated
 
     compute = search_runs.move_to_cpu(trial).compute

@@ -58,6 +58,13 @@ def test_all_reduce_becomes_one_rank_with_the_global_batch(accumulation, batch, 
     assert simulated.budget == BudgetSpec(steps=12)
 
 
+@pytest.mark.parametrize(("shards", "group_size"), [("even", 1), ("dirichlet", 2)])
+def test_synchronous_groups_remain_only_with_skewed_shards(shards, group_size):
+    changes = "study.ranks=4", "study.ranks_per_worker=2", f"problem.shards.by={shards}"
+    simulated = build(read_trial("sgp", *changes))
+    assert (simulated.ranks, simulated.ranks_per_worker) == (2, group_size)
+
+
 def test_the_seeds_have_the_scaled_rate_and_the_steps_of_the_budget():
     trial = read_trial("allreduce", "optimizer.reference_batch=24")
     simulated = build(structs.replace(trial, budget=BudgetSpec(samples=480)))

@@ -135,6 +135,25 @@ def test_results_of_the_blocking_reduction_are_kept_apart(layers, rule):
     assert labels.varying_keys(settings) == ["ranks_per_worker_rule"] * (rule > 1)
 
 
+@pytest.mark.parametrize("accumulation", [1, 2])
+def test_the_ranks_of_a_group_keep_their_skewed_shards(accumulation, tmp_path):
+    changes = {
+        "problem": {"kind": "softmax", "data": "generated", "samples": 96, "batch": 2},
+        "problem.shards": {"by": "dirichlet", "alpha": 0.1},
+        "study.ranks": 6,
+        "study.ranks_per_worker": [1, 2, 3],
+        "study.budget.steps": 4,
+        "network.ranks_per_node": 6,
+        "compute.accumulation": accumulation,
+    }
+    flat, *grouped = simulate_all(tmp_path, changes)
+    assert flat.trial.problem_rule == 1
+    for trace in grouped:  # all-reduce averages the same gradients in any grouping
+        assert trace.trial.problem_rule == 4
+        losses = trace["loss"].mean(axis=0)
+        np.testing.assert_allclose(losses, flat["loss"].mean(axis=0), rtol=1e-5)
+
+
 def test_only_traffic_that_leaves_a_node_counts_as_inter_node(tmp_path):
     changes = {
         "study.ranks_per_worker": [1, 2],
