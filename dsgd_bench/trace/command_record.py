@@ -23,6 +23,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.cell import Omission
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import Study, Trial
 
 RECORD_FILE = "commands.json"
@@ -274,7 +275,7 @@ def _group_repeats(trials: Sequence[Trial]) -> tuple[Configuration, ...]:
     configurations = []
     for members in repeats.values():
         runs = tuple(sorted({(trial.repeat, trial.seed) for trial in members}))
-        configurations.append(Configuration(_without_code(members[0]), runs))
+        configurations.append(Configuration(without_code(members[0]), runs))
     return tuple(configurations)
 
 
@@ -304,9 +305,10 @@ def _join_rounds(entries: Sequence[Command]) -> list[Command]:
     return [x for index, x in enumerate(commands) if x not in commands[index + 1 :]]
 
 
-def _without_code(trial: Trial) -> Trial:
+def without_code(trial: Trial) -> Trial:
+    """Return a trial whose plug-ins keep only their locations; its id stays."""
     sources = {
-        digest: structs.replace(source, text="", siblings={})
+        digest: PluginSource(source.place, "")
         for digest, source in trial.sources.items()
     }
     return structs.replace(trial, sources=sources)

@@ -13,10 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
 from msgspec import structs
 
-from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import trial_id, with_first_paths
 from dsgd_bench.io import input_files, printing
@@ -181,12 +179,7 @@ def _with_aliases_of_missing_paths(study: Study, earlier: EarlierResults) -> Stu
 def _stored_trials(earlier: EarlierResults) -> Iterator[Trial]:
     """Yield the trials that were started in a results folder, or submitted to it."""
     yield from earlier.trials
-    with suppress(OSError):
-        for path in sorted(
-            (earlier.folder / JOBS_FOLDER).glob(f"*/{job_snapshot.SNAPSHOT_FILE}")
-        ):
-            with suppress(OSError, ValueError, RecursionError):  # its job reports that
-                yield from msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
+    yield from job_snapshot.list_submitted(earlier.folder)
 
 
 class _InputComparison:

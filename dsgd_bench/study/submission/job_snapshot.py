@@ -2,7 +2,8 @@
 
 Resolved trials embed tables and plug-in code, so a job that runs them does not depend
 on where those files are or on later edits. Data files are copied into a
-content-addressed store that all jobs of the study share.
+content-addressed store that all jobs of the study share, and the code into the
+`source_store`.
 """
 
 import shutil
@@ -12,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch.groups import JOBS_FOLDER
@@ -21,13 +23,19 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, input_files, printing
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.input_file import InputFile
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study.submission import source_store
+from dsgd_bench.trace.command_record import without_code
 
 SNAPSHOT_FILE = "trials.jsonl"
 """File in a job's folder with one resolved trial per line."""
 
 FORMAT_FILE = "snapshot-format"
 """File in a job's folder with the version number of the snapshot's format."""
+
+LAST_EMBEDDING_FORMAT = 7
+"""The last format in which every trial has the code of its plug-ins."""
 
 FORMER_NAMES = "former-names"
 """Empty file in a job's folder that records `Study.former_names`."""
@@ -53,7 +61,11 @@ def write(
     ConfigError
         If an input changes while it is being copied.
     """
-    lines = "".join(f"{trial.to_json()}\n" for trial in trials)
+    lines = "".join(f"{without_code(trial).to_json()}\n" for trial in trials)
+    sources: dict[str, PluginSource] = {}
+    for trial in trials:
+        sources |= trial.sources
+    source_store.write(job_folder, sources)
     files.write_text(job_folder / FORMAT_FILE, f"{formats.JOB_SNAPSHOT.version}\n")
     files.write_text(job_folder / SNAPSHOT_FILE, lines)
     if former_names:
@@ -107,10 +119,19 @@ def read_trials(job_folder: Path) -> list[Trial]:
     """Return the trials of a job, or raise a `ConfigError` if they are damaged."""
     path = job_folder / SNAPSHOT_FILE
     try:
+        version = 1
         if (marker := job_folder / FORMAT_FILE).exists():
-            formats.JOB_SNAPSHOT.check(int(files.read_text(marker)), marker)
-        return msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
-    except (OSError, ValueError, RecursionError) as error:
+            version = int(files.read_text(marker))
+            formats.JOB_SNAPSHOT.check(version, marker)
+        trials = msgspec.json.Decoder(Trial).decode_lines(path.read_bytes())
+        if version <= LAST_EMBEDDING_FORMAT:
+            return trials
+        stored = source_store.read(job_folder)
+        return [
+            structs.replace(trial, sources={key: stored[key] for key in trial.sources})
+            for trial in trials
+        ]
+    except (OSError, ValueError, KeyError, RecursionError) as error:
         raise ConfigError(
             f"{path} cannot be read ({error}): submit the study again"
         ) from None
@@ -120,8 +141,8 @@ def list_submitted(study_folder: Path) -> list[Trial]:
     """Return the trials of a study's readable snapshots, without trusting any code."""
     trials: list[Trial] = []
     for path in sorted((study_folder / JOBS_FOLDER).glob(f"*/{SNAPSHOT_FILE}")):
-        with suppress(OSError, ValueError, RecursionError):
-            trials += msgspec.json.Decoder(Trial).decode_lines(files.read_bytes(path))
+        with suppress(ConfigError):  # its job reports that
+            trials += read_trials(path.parent)
     return trials
 
 

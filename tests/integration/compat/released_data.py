@@ -102,6 +102,7 @@ OTHER_FORMATS = {
         5: ("checkpoint-6", "queued/failures/jobs/0001-3-ranks/trials.jsonl"),
         6: ("summary-9", "queued/named/jobs/0001-3-ranks/trials.jsonl"),
         7: ("snapshot-7", "queued/nodes/jobs/0001-4-ranks/trials.jsonl"),
+        8: ("snapshot-8", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {
