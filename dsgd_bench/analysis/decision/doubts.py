@@ -72,23 +72,35 @@ class UnresolvedRival(NamedTuple):
 
 
 def find_no_winner(configs: Sequence[ConfigSummary]) -> NoWinner | None:
-    """Return why a sorted condition has no winner, or None if it has one."""
+    """Return why a condition has no winner, or None; `configs` are sorted by time."""
     contenders = list_contenders(configs)
-    runs = [run for config in contenders for run in config.group.runs]
     seconds = median_seconds(contenders[0]) if contenders else inf
     if seconds == inf and any(x.is_unstable and not x.is_control for x in configs):
         return NoWinner.UNSTABLE
+    if all(config.is_control for config in configs):
+        return NoWinner.ONLY_CONTROL
     if not contenders:
-        has_only_control = all(config.is_control for config in configs)
-        return NoWinner.ONLY_CONTROL if has_only_control else NoWinner.UNEXERCISED
+        return NoWinner.UNEXERCISED
+
+    runs = [run for config in contenders for run in config.group.runs]
     if not any(config.has_result for config in contenders):
         has_crashed = any(run.status == "crashed" for run in runs)
         return NoWinner.FAILED if has_crashed else NoWinner.UNREADABLE
     if len(contenders) > 1 and find_slower_jobs(runs):
+        # The order of the rows would be that of their hardware.
         return NoWinner.UNLIKE_JOBS
-    if not contenders[0].trial.target:
-        return NoWinner.UNTIMED if seconds == inf else None
-    return {0.0: NoWinner.MET_AT_START, inf: NoWinner.MISSED}.get(seconds)
+    return _find_missing_time(seconds, has_target=bool(contenders[0].trial.target))
+
+
+def _find_missing_time(seconds: float, *, has_target: bool) -> NoWinner | None:
+    """Return why the fastest row's time ranks nothing, or None if it does."""
+    if seconds == inf and has_target:
+        return NoWinner.MISSED
+    if seconds == inf:
+        return NoWinner.UNTIMED
+    if seconds == 0.0 and has_target:
+        return NoWinner.MET_AT_START
+    return None
 
 
 def find_doubts(
@@ -98,13 +110,18 @@ def find_doubts(
     unresolved: Sequence[UnresolvedRival],
     probe_faults: ProbeFaults,
 ) -> tuple[Doubt, ...]:
-    """Return the doubts of a sorted condition; see `ranking.decide_conditions`."""
+    """Return the reasons not to rely on a condition's ranking.
+
+    `configs` are sorted by time. See `ranking.decide_conditions` for the others.
+    """
     ranked = [config for config in list_contenders(configs) if config.has_result]
-    rivals = ranked if no_winner else [x for x in ranked if x.name != ranked[0].name]
     seconds = median_seconds(ranked[0]) if ranked else inf
-    doubts = (
-        [] if no_winner is NoWinner.UNLIKE_JOBS else _find_disturbed(rivals, seconds)
-    )
+    # A handicap of the winner cannot have caused its lead.
+    rivals = ranked if no_winner else [x for x in ranked if x.name != ranked[0].name]
+
+    doubts = []
+    if no_winner is not NoWinner.UNLIKE_JOBS:  # their times are not comparable anyway
+        doubts += _find_disturbed(rivals, seconds)
 
     names: dict[DoubtKind, list[str]] = {}
     for config in configs:
@@ -118,7 +135,8 @@ def find_doubts(
             names.setdefault(rival.reason, []).append(rival.name)
         if has_legacy([run for config in configs for run in config.group.runs]):
             names[DoubtKind.LEGACY] = []
-    doubts += [Doubt(kind, tuple(dict.fromkeys(own))) for kind, own in names.items()]
+    for kind, affected in names.items():
+        doubts.append(Doubt(kind, tuple(dict.fromkeys(affected))))
     return tuple(doubts)
 
 
@@ -126,9 +144,11 @@ def _find_disturbed(rivals: Sequence[ConfigSummary], seconds: float) -> list[Dou
     """Return the most disturbed rival that might beat `seconds` on a quiet machine."""
     suspects = []
     for config in rivals:
-        if median(map(_undisturbed_seconds, config.compared.runs)) < seconds:
-            found = filter(None, (run.times.disturbance for run in config.group.runs))
-            suspects += [(disturbance, config.algorithm) for disturbance in found]
+        if median(map(_undisturbed_seconds, config.compared.runs)) >= seconds:
+            continue
+        for run in config.group.runs:
+            if run.times.disturbance:
+                suspects.append((run.times.disturbance, config.algorithm))
     if not suspects:
         return []
     disturbance, name = max(suspects, key=lambda suspect: suspect[0].worst_rank)
@@ -168,7 +188,10 @@ def find_unresolved(
     absent: Sequence[TrialInfo],
     revised: Sequence[ConfigSummary] = (),
 ) -> list[UnresolvedRival]:
-    """Return those of a sorted condition; see `ranking.decide_conditions`."""
+    """Return the algorithms that lack a time, but could be the fastest.
+
+    `configs` are sorted by time. See `ranking.decide_conditions` for the others.
+    """
     contenders = [config for config in configs if not config.is_control]
     stable = {x.trial.algorithm for x in contenders if not x.group.statuses["diverged"]}
     best_all_reduce = next((x for x in contenders if x.trial.is_all_reduce), None)
@@ -176,17 +199,15 @@ def find_unresolved(
     for config in contenders:
         trial = config.trial
         if not config.has_result:
-            rivals.append(
-                UnresolvedRival(config.name, DoubtKind.FAILED, trial.is_all_reduce)
-            )
+            reason = DoubtKind.FAILED
         elif trial.algorithm not in stable and not trial.tuning:
-            rivals.append(
-                UnresolvedRival(config.name, DoubtKind.DIVERGED, trial.is_all_reduce)
-            )
+            reason = DoubtKind.DIVERGED  # a lower learning rate might win
         elif config is best_all_reduce and config.is_unstable:
-            rivals.append(
-                UnresolvedRival(config.name, DoubtKind.UNSTABLE, is_all_reduce=True)
-            )
+            reason = DoubtKind.UNSTABLE
+        else:
+            continue
+        rivals.append(UnresolvedRival(config.name, reason, trial.is_all_reduce))
+    # A rival must not win because a later command has made all-reduce slower.
     if best_all_reduce and best_all_reduce is not contenders[0]:
         rivals += [
             UnresolvedRival(name_kind(BASELINE), DoubtKind.REVISED, is_all_reduce=True)

@@ -82,7 +82,8 @@ class SpeedupEstimate:
     Attributes
     ----------
     leader, baseline : ConfigSummary
-        The other row and the form of all-reduce with the least mean time.
+        The rival and the form of all-reduce with the least mean time. The `leader`
+        leads the rivals, and may still be slower than all-reduce.
     speedup : float
         Geometric mean over the seeds; below 1 if all-reduce is faster.
     interval : (float, float)
@@ -147,6 +148,13 @@ class _RowTimes(NamedTuple):
         """The geometric means over the seeds."""
         epochs = geometric_mean(self.record.epochs[: len(self.logs)])
         return RowTime(self.config, exp(fmean(self.logs)), epochs)
+
+
+class _TestedLead(NamedTuple):
+    """The significance of a lead, and by how much its logarithm may be too high."""
+
+    is_significant: bool
+    margin: float
 
 
 def list_candidates(
@@ -306,36 +314,46 @@ def _compare_rows(
     widening = 1 + max(0.0, 2 / (seeds - 1) - 2 / (FULL_SEEDS - 1))
     error = hypot(widening * stdev(gains) / sqrt(seeds), leader.error, baseline.error)
 
-    significant, margins = [], []
-    for winner, losers, choices in (
-        (leader, forms, others),
-        (baseline, rivals, len(forms)),
-    ):
-        lead = fmean(losers[0].logs) - fmean(winner.logs)
-        quietest = min(losers, key=lambda row: row.quiet)
-        lost = fmean(losers[0].logs) - quietest.quiet
-        required = (
-            max(INTERVAL_ERRORS, NormalDist().inv_cdf(1 - ALPHA / choices)) * error
-        )
-        if (
-            lost
-            and lead > required
-            and lead - lost <= max(required, log(1 + TOLERANCE))
-        ):
-            return _withhold(Obstacle.DISTURBED, quietest.config.name)
-        is_shared = is_due_to_shared_cores(winner.config, losers[0].config, exp(lead))
-        significant.append(lead > required and not is_shared)
-        margins.append(INTERVAL_ERRORS * error + lost)
+    rival_lead = _test_lead(leader, forms, others, error)
+    if isinstance(rival_lead, WithheldEstimate):
+        return rival_lead
+    baseline_lead = _test_lead(baseline, rivals, len(forms), error)
+    if isinstance(baseline_lead, WithheldEstimate):
+        return baseline_lead
+
     return SpeedupEstimate(
         leader.config,
         baseline.config,
         speedup=exp(gain),
-        interval=(exp(gain - margins[0]), exp(gain + margins[1])),
-        is_significant=significant[0],
+        interval=(exp(gain - rival_lead.margin), exp(gain + baseline_lead.margin)),
+        is_significant=rival_lead.is_significant,
         throughput_ratio=exp(gain) * leader.mean.epochs / baseline.mean.epochs,
         seeds=seeds,
-        is_clear_loss=significant[1] and exp(-gain) >= 1 + TOLERANCE,
+        is_clear_loss=baseline_lead.is_significant and exp(-gain) >= 1 + TOLERANCE,
         times=tuple(row.mean for row in (*forms, *rivals) if not _find_mismatch(row)),
+    )
+
+
+def _test_lead(
+    row: _RowTimes, opponents: Sequence[_RowTimes], choices: int, error: float
+) -> _TestedLead | WithheldEstimate:
+    """Test the lead of a row, the best of `choices`, over the first of `opponents`."""
+    best = opponents[0]
+    lead = fmean(best.logs) - fmean(row.logs)
+    # The best of more rows is more likely to lead by chance.
+    required = error * max(INTERVAL_ERRORS, NormalDist().inv_cdf(1 - ALPHA / choices))
+
+    # On a quiet machine, an opponent could have been faster by this much.
+    quietest = min(opponents, key=lambda opponent: opponent.quiet)
+    lost = fmean(best.logs) - quietest.quiet
+    holds_if_quiet = lead - lost > max(required, log(1 + TOLERANCE))
+    if lost and lead > required and not holds_if_quiet:
+        return _withhold(Obstacle.DISTURBED, quietest.config.name)
+
+    is_due_to_sharing = is_due_to_shared_cores(row.config, best.config, exp(lead))
+    return _TestedLead(
+        is_significant=lead > required and not is_due_to_sharing,
+        margin=INTERVAL_ERRORS * error + lost,
     )
 
 

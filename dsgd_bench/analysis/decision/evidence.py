@@ -9,11 +9,16 @@ from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
 from dsgd_bench.analysis.decision.estimate import (
     RowTime,
     SpeedupEstimate,
+    WithheldEstimate,
     list_candidates,
 )
 from dsgd_bench.analysis.decision.result import Basis, Outcome, Remedy, Result
+from dsgd_bench.analysis.decision.runners_up import (
+    find_close_rivals,
+    measure_untold_speedup,
+)
 from dsgd_bench.analysis.decision.verdict import Verdict
-from dsgd_bench.analysis.leader import count_required_runs, split_speedup
+from dsgd_bench.analysis.leader import Lead, count_required_runs, split_speedup
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
 from dsgd_bench.analysis.winners import (
     list_contenders,
@@ -21,6 +26,10 @@ from dsgd_bench.analysis.winners import (
     median_seconds,
     speedup_bound,
 )
+
+MIN_SAMPLE_RATIO, MAX_SAMPLE_RATIO = 1.0, 1.5
+"""The usual range of a rival's samples over all-reduce's. One run outside it is more
+likely to show a lucky seed or a poor learning rate than the algorithm."""
 
 
 def choose_result(
@@ -40,30 +49,65 @@ def choose_result(
     else:
         time = _measure_time(winner, median_seconds(winner))
         result = Result(Outcome.UNOPPOSED, winner, times=(time,))
+    result = replace(
+        result,
+        close_rivals=find_close_rivals(result, verdict.configs),
+        untold_speedup=measure_untold_speedup(result, verdict.configs),
+    )
     result = replace(result, times=_add_other_rows(result, verdict.configs))
 
     if result.basis is Basis.SIMULATED_SEEDS:
         return result
     if lacks_baseline and not winner.trial.is_all_reduce:
+        # The all-reduce without a time may be the best one.
         result = replace(result, speedup=None, interval=None, factors=None)
     if verdict.doubt_causes:
         return replace(result, outcome=Outcome.UNRELIABLE, leader=None)
     if result.outcome in (Outcome.AHEAD, Outcome.TOO_CLOSE):
-        return _add_remedy(result, verdict, can_confirm=can_confirm)
+        result = _add_remedy(result, verdict, can_confirm=can_confirm)
+    if _is_single_workload_run(result):
+        result = replace(result, is_provisional=True)
+        if not _has_credible_samples(result):
+            result = replace(result, outcome=Outcome.NO_WINNER, leader=None)
     return result
 
 
+def _is_single_workload_run(result: Result) -> bool:
+    """Return whether one run of a user's model compares a rival with all-reduce."""
+    rival, baseline = result.rival, result.baseline
+    if not (rival and baseline and result.is_over_all_reduce):
+        return False
+    if not (rival.trial.target and rival.trial.factors.get("problem.workload")):
+        return False
+    shared_seeds = rival.group.seeds & baseline.group.seeds
+    return result.basis is Basis.RUNS and len(shared_seeds) == 1
+
+
+def _has_credible_samples(result: Result) -> bool:
+    """Return whether the rival's rate was searched, or its samples are as usual."""
+    if result.rival and result.rival.group.tuning:
+        return True
+    if result.factors is None:  # one of the two missed the target
+        return False
+    _, sample_ratio = result.factors
+    # The answer prints two decimals, and its reason must hold for the printed ratio.
+    return MIN_SAMPLE_RATIO <= round(sample_ratio, 2) <= MAX_SAMPLE_RATIO
+
+
 def _read_estimate(estimate: SpeedupEstimate) -> Result:
-    leader = estimate.leader if estimate.is_clear else None
     if estimate.is_clear_loss:
-        leader = estimate.baseline
+        outcome, leader = Outcome.WIN, estimate.baseline
+    elif estimate.is_clear:
+        outcome, leader = Outcome.WIN, estimate.leader
+    else:
+        outcome, leader = Outcome.TOO_CLOSE, None
     return Result(
-        Outcome.WIN if leader else Outcome.TOO_CLOSE,
+        outcome,
         leader,
-        estimate.leader,
-        estimate.baseline,
-        estimate.speedup,
-        estimate.interval,
+        rival=estimate.leader,
+        baseline=estimate.baseline,
+        speedup=estimate.speedup,
+        interval=estimate.interval,
         basis=Basis.SIMULATED_SEEDS,
         seeds=estimate.seeds,
         factors=(estimate.throughput_ratio, estimate.sample_ratio),
@@ -72,40 +116,54 @@ def _read_estimate(estimate: SpeedupEstimate) -> Result:
 
 
 def _read_runs(winner: ConfigSummary, verdict: Verdict) -> Result:
-    """Compare the measured winner with the best row of the other kind."""
+    """Compare the measured winner with the best row of the other side."""
     is_all_reduce = winner.trial.is_all_reduce
     opposed = [x for x in verdict.leads if x.over.trial.is_all_reduce != is_all_reduce]
-    leads = opposed or verdict.leads
-    lead, other = leads[0], leads[0].over
-    # A rival must beat the best all-reduce, and any other winner all of its opponents.
-    tested = leads[:1] if opposed and not is_all_reduce else leads
-    outcome = Outcome.WIN if all(x.significant for x in tested) else Outcome.AHEAD
-    if any(row is other for row in verdict.tied):
-        outcome = Outcome.TIE
-    elif any(row is x.over for row in verdict.leaders for x in leads):
-        outcome = Outcome.TOO_CLOSE
+    leads = opposed or list(verdict.leads)  # with one side only, all rows oppose it
+    lead = leads[0]
+    is_over_all_reduce = bool(opposed) and not is_all_reduce
+    outcome = _judge_leads(verdict, leads, is_over_all_reduce=is_over_all_reduce)
 
-    speedup = lead.speedup or speedup_bound(winner, other)
-    interval, factors = lead.interval, split_speedup(winner, lead)
-    rival, baseline = winner, other
-    if opposed and is_all_reduce:
-        rival, baseline, speedup = other, winner, speedup and 1 / speedup
-        interval = interval and (1 / interval[1], 1 / interval[0])
-        factors = factors and (1 / factors[0], 1 / factors[1])
-    pair = zip((winner, other), median_of_pair(winner, other), strict=True)
-    return Result(
+    times = []
+    seconds, other_seconds = median_of_pair(winner, lead.over)
+    if seconds < inf:
+        times.append(_measure_time(winner, seconds))
+    if other_seconds < inf:
+        times.append(_measure_time(lead.over, other_seconds))
+
+    bound = None if lead.speedup else speedup_bound(winner, lead.over)
+    result = Result(
         outcome,
-        winner if outcome in (Outcome.WIN, Outcome.AHEAD) else None,
-        rival,
-        baseline,
-        speedup,
-        interval,
-        is_bound=bool(speedup and not lead.speedup),
+        leader=winner if outcome in (Outcome.WIN, Outcome.AHEAD) else None,
+        rival=winner,
+        baseline=lead.over,
+        speedup=lead.speedup or bound,
+        interval=lead.interval,
+        is_bound=bound is not None,
         basis=Basis.NEW_SEEDS if verdict.has_confirmation else Basis.RUNS,
         seeds=len(lead.speedups),
-        factors=factors,
-        times=tuple(_measure_time(row, time) for row, time in pair if time < inf),
+        factors=split_speedup(winner, lead),
+        times=tuple(times),
     )
+    if opposed and is_all_reduce:  # a speedup is always the rival's
+        return result.swap_sides()
+    return result
+
+
+def _judge_leads(
+    verdict: Verdict, leads: Sequence[Lead], *, is_over_all_reduce: bool
+) -> Outcome:
+    """Return the outcome of the winner's `leads` over its opponents, best first."""
+    if any(row is leads[0].over for row in verdict.tied):
+        return Outcome.TIE
+    for lead in leads:
+        if any(row is lead.over for row in verdict.leaders):
+            return Outcome.TOO_CLOSE
+    # A rival must beat the best all-reduce, and any other winner all of its opponents.
+    tested = leads[:1] if is_over_all_reduce else leads
+    if all(lead.significant for lead in tested):
+        return Outcome.WIN
+    return Outcome.AHEAD
 
 
 def _measure_time(config: ConfigSummary, seconds: float) -> RowTime:
@@ -142,7 +200,7 @@ def _add_remedy(result: Result, verdict: Verdict, *, can_confirm: bool) -> Resul
     """Return an open result with the cheapest step that could decide it, if any."""
     if verdict.interrupted:
         return replace(result, remedy=Remedy.CONFIRM)
-    if getattr(verdict.estimate, "is_deferred", False):
+    if isinstance(verdict.estimate, WithheldEstimate) and verdict.estimate.is_deferred:
         return replace(result, remedy=Remedy.ESTIMATE)
     pair = choose_pair(verdict.configs, verdict.confirmations) if can_confirm else None
     if pair and len(pair.leader.compared.runs) <= NEW_SEEDS:

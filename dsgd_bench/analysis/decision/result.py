@@ -1,10 +1,11 @@
 """The one result of a condition, which every part of a report reads."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.estimate import RowTime
+from dsgd_bench.analysis.metrics.run_record import per_epoch
 
 
 class Outcome(StrEnum):
@@ -57,6 +58,15 @@ class Result:
         The times that go with the result; no row has less than a `leader`.
     repeats : int
         Number of repeats that `Remedy.REPEATS` needs.
+    close_rivals : tuple of ConfigSummary
+        The other rivals that take at most 10 % longer than `rival`, fastest first.
+    is_provisional : bool
+        Whether the evidence is one run of a workload, which shows the throughput, but
+        not the samples that other seeds need. If its samples are also implausible, the
+        outcome is `Outcome.NO_WINNER`, and `speedup` is only the ratio in that run.
+    untold_speedup : float or None
+        If `baseline` was told which ranks are slow, the rival's speedup over the best
+        all-reduce that was not. None if there is no such time.
     """
 
     outcome: Outcome = Outcome.NO_WINNER
@@ -72,6 +82,9 @@ class Result:
     times: tuple[RowTime, ...] = ()
     remedy: Remedy | None = None
     repeats: int = 0
+    close_rivals: tuple[ConfigSummary, ...] = ()
+    is_provisional: bool = False
+    untold_speedup: float | None = None
 
     @property
     def winner(self) -> ConfigSummary | None:
@@ -90,20 +103,49 @@ class Result:
         """Whether another algorithm wins against all-reduce, or is ahead of it."""
         return self.is_over_all_reduce and self.leader is self.rival
 
+    @property
+    def throughput_ratio(self) -> float | None:
+        """The rival's throughput over the baseline's, even if one missed the target."""
+        if self.factors:
+            return self.factors[0]
+        if self.rival is None or self.baseline is None:
+            return None
+        rival_seconds = self.rival.compared.median(per_epoch)
+        baseline_seconds = self.baseline.compared.median(per_epoch)
+        if not (rival_seconds and baseline_seconds):
+            return None
+        return baseline_seconds / rival_seconds
+
+    def swap_sides(self) -> "Result":
+        """Return the same comparison with `rival` and `baseline` exchanged."""
+        result = replace(self, rival=self.baseline, baseline=self.rival)
+        if self.speedup:
+            result = replace(result, speedup=1 / self.speedup)
+        if self.interval:
+            low, high = self.interval
+            result = replace(result, interval=(1 / high, 1 / low))
+        if self.factors:
+            throughput, samples = self.factors
+            result = replace(result, factors=(1 / throughput, 1 / samples))
+        return result
+
     def record(self) -> dict[str, object]:
         """Return the result as JSON values."""
-        rows = "winner", "leader", "rival", "baseline"
-        values = (
-            "speedup",
-            "interval",
-            "is_bound",
-            "basis",
-            "seeds",
-            "remedy",
-            "repeats",
-        )
         return {
             "outcome": self.outcome,
-            **{name: (row := getattr(self, name)) and row.algorithm for name in rows},
-            **{name: getattr(self, name) for name in values},
+            "winner": _get_label(self.winner),
+            "leader": _get_label(self.leader),
+            "rival": _get_label(self.rival),
+            "baseline": _get_label(self.baseline),
+            "speedup": self.speedup,
+            "interval": self.interval,
+            "is_bound": self.is_bound,
+            "basis": self.basis,
+            "seeds": self.seeds,
+            "remedy": self.remedy,
+            "repeats": self.repeats,
         }
+
+
+def _get_label(config: ConfigSummary | None) -> str | None:
+    return config.algorithm if config else None

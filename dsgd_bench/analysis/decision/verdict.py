@@ -48,7 +48,7 @@ class Verdict:
     configs : tuple of ConfigSummary
         All configurations of the condition, the control included, best first.
     sentence : str
-        The result in one sentence of plain text.
+        The `result` in plain text, with its cause and the times of the runs.
     winner : ConfigSummary or None
         The fastest configuration that `can_win`. None if there is no ranking:
         the target is missed or met at the start, all trials failed, or they ran on
@@ -225,10 +225,9 @@ class Verdict:
         if self.measure != TO_TARGET:
             return None
         time = median_seconds(controls[0])
-        close = 0.0 < time < inf and time <= MAX_CONTROL_RATIO * median_seconds(
-            others[0]
-        )
-        return controls[0] if close else None
+        if 0.0 < time < inf and time <= MAX_CONTROL_RATIO * median_seconds(others[0]):
+            return controls[0]
+        return None
 
     def record(self) -> dict[str, object]:
         """Return the verdict as JSON values."""
