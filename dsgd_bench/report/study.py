@@ -25,10 +25,10 @@ from dsgd_bench.report import paper_claims, provenance
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.grid import Column, list_columns, name_conditions
-from dsgd_bench.report.answer.main_table import describe_cells
 from dsgd_bench.report.answer.overview import Overview
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
+from dsgd_bench.report.export.cells import describe_cells
 from dsgd_bench.report.export.metrics import PRINTED
 from dsgd_bench.report.platform import describe_platform, has_unmapped_windows
 from dsgd_bench.report.tables import env_ranking

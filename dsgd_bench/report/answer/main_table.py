@@ -3,17 +3,15 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from math import inf
-from typing import Any
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_groups
+from dsgd_bench.analysis.display_names import name_groups
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer import result_lines, setup, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.overview import Note
-from dsgd_bench.report.export.metrics import PRINTED
 from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
@@ -118,31 +116,6 @@ def _describe_told(told: Sequence[Column], columns: Sequence[Column]) -> str:
         return f"{text} there is no time to compare."
     exception = ", where it has a time" if len(times) < len(told) else ""
     return f"{text} it takes {join_names(times)} {unit}{exception}."
-
-
-def describe_cells(columns: Sequence[Column]) -> dict[str, dict[str, Any]]:
-    """Return the place of each trial's configuration in the table, by trial id."""
-    cells: dict[str, dict[str, Any]] = {}
-    rows = select_rows(columns).values() if columns else ()
-    for index, column in enumerate(columns):
-        verdict = column.verdict
-        standings = {id(row): "behind" for row in verdict.behind}
-        standings |= {id(row): "not decided" for row in verdict.close}
-        standings |= {id(row): "tied" for row in verdict.tied}
-        standings[id(verdict.winner)] = "winner"
-        printed = {id(row): row.name for own in rows if (row := own[index])}
-        plain = find_plain(column)
-        for config in verdict.configs:
-            is_namesake = list(printed.values()).count(config.name) > 1
-            values = {
-                "condition": column.condition or NO_SLOWDOWN,
-                "row": PLAIN if config is plain and is_namesake else config.name,
-                "form": config.trial.label,
-                "standing": standings.get(id(config)),
-                PRINTED: id(config) in printed,
-            }
-            cells |= {run.trial.id: values for run in config.group.runs}
-    return cells
 
 
 def _first(configs: Sequence[ConfigSummary | None]) -> ConfigSummary:

@@ -432,8 +432,9 @@ COLUMN_DESCRIPTIONS = {
     "standing": "`winner`, `tied` or `behind` in the verdict, or `not decided` if a "
     "study's row is too close to the winner; empty if the configuration is not ranked, "
     "or there is no winner.",
-    PRINTED: "Whether the answer's table shows this configuration, in the cell of its "
-    "`row`, `condition` and `ranks`. That time is `sustained_time_to_target`.",
+    PRINTED: "Whether this is the fastest form of its `row` in its `condition` and "
+    "`ranks`, which the table of all rows and sizes shows. That time is "
+    "`sustained_time_to_target`.",
     "gpu_path": "Path of the vectors between GPUs in the standard benchmark: `nccl`, "
     "`gpu-aware`, `ipc`, or `staged` through host memory.",
     "staging": "Fraction of the workers' time in which vectors were copied between GPU "

@@ -10,7 +10,6 @@ from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.config.networks import with_simulated_network
-from dsgd_bench.report.answer import main_table
 from dsgd_bench.report.answer.table import NOT_RUN
 from dsgd_bench.report.export.fom import fom_lines
 from dsgd_bench.report.export.records import config_records
@@ -78,8 +77,7 @@ def check_table(study):
         is_partial = "balanced" in name or "slow rank" in name or "no comm" in name
         assert set(cells) != {NOT_RUN}
         assert is_partial or NOT_RUN not in cells, name
-    rows = main_table.select_rows(study.columns).values()
-    shown = {id(config) for configs in rows for config in configs if config}
+    shown = [cell for _, *cells in table.cells for cell in cells if cell != NOT_RUN]
     records = [{k.name: v for k, v in x.items()} for x in config_records([study])]
     printed = [(x["row"], x["condition"], x["ranks"]) for x in records if x["printed"]]
     assert len(printed) == len(shown)

@@ -574,7 +574,7 @@ def test_a_footnote_says_what_all_reduce_was_told(balanced, footnote):
     assert note(overview, "(1)").partition("If it must measure that, ")[2] == footnote
 
 
-def test_the_printed_lines_are_those_of_the_table():
+def test_the_printed_lines_are_those_of_the_full_table():
     def seconds_of(trial):
         return 4.0 if trial.compute.accumulation == 1 else 3.0
 
@@ -583,16 +583,9 @@ def test_the_printed_lines_are_those_of_the_table():
     printed = [(x["row"], x["condition"]) for x in cells if x["printed"]]
     assert len(set(printed)) == len(printed)
     assert {row for row, condition in printed if condition == "random delays"} == {
-        *(
-            "plain all-reduce",
-            "all-reduce",
-            "AD-PSGD",
-            "DASGD",
-            "colocated OD-SGD",
-            "SGP",
-        )
+        *("all-reduce", "AD-PSGD", "DASGD", "colocated OD-SGD", "SGP")
     }
-    assert "no communication" not in dict(printed)
+    assert ("no communication", "no slowdown") in printed
 
 
 @pytest.mark.parametrize(("seconds", "is_within"), [(1.25, True), (1.35, False)])
