@@ -92,7 +92,7 @@ def allocate_selection_workspace(like: Array, count: int) -> Bytes:
     no workspace.
     """
     nbytes = max(like.nbytes, count * (4 + like.itemsize))
-    return np.empty_like(like, np.uint8, shape=0 if on_gpu(like) else nbytes)
+    return np.empty_like(like, np.uint8, shape=(0,) if on_gpu(like) else nbytes)
 
 
 # The strided format needs no CUDA kernels: the NumPy code also runs on CuPy arrays.

@@ -51,7 +51,8 @@ class Scratch:
 
     def __init__(self, like: Array) -> None:
         size = blocks(like)[0].stop  # the first block is the largest
-        self._like = np.empty_like(like, shape=0)  # a view would keep `like` alive
+        # A view would keep `like` alive. CuPy ignores shape=0, but not the tuple.
+        self._like = np.empty_like(like, shape=(0,))
         self._size = size
         self._block: Array | None = None
         if not on_gpu(like):

@@ -24,7 +24,7 @@ class HostLink:
     def create_window(self) -> VectorWindow:
         """Create a window in host memory for one encoded vector; collective."""
         like = self._like if self._bus else np.empty(0)  # a staged window is pinned
-        empty = np.empty_like(like, np.uint16, shape=0)
+        empty = np.empty_like(like, np.uint16, shape=(0,))
         return self._fabric.vectors(self._like.size, empty)
 
     def encode(self, x: Array, out: Bytes) -> None:

@@ -146,6 +146,8 @@ def _setitem(values, key, value):
 def call(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
     """Call a NumPy function on device arrays, and return device arrays."""
     name = function.__name__.strip("_")
+    if name.endswith("_like") and not options.get("shape"):
+        options.pop("shape", None)  # CuPy 14 takes shape=0 for the prototype's shape
     operands = [*_device_arrays([arguments, [*options.values()]])]
     outputs = [options.get("out"), arguments[:1] * (name in WRITE_FIRST_ARGUMENT)]
     if isinstance(function, np.ufunc):
