@@ -3,11 +3,15 @@
 An evaluation point is a time on the grid (`trace.grid`). Every rank contributes its
 latest snapshot taken at or before that time, so no evaluated model contains a gradient
 from the future. The last point is the end of the run and uses the final models.
+
+Replicas that should be identical are compared by their checksums. If these agree, a
+rank evaluates its own snapshot, and no model is sent.
 """
 
 import bisect
 import hashlib
 import math
+import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import fields
 from functools import partial
@@ -176,7 +180,7 @@ def evaluate(
     problem : Problem
         The trial's problem.
     fabric : Fabric
-        Used for one all-reduce per evaluated point.
+        Used for one all-reduce per evaluated point, unless the replicas are identical.
     snapshots : Snapshots or None
         This rank's snapshots, the first of which is the initial model. Without them,
         only the final model is evaluated.
@@ -337,6 +341,23 @@ def _median_workers(
     return medians
 
 
+def _checksum(model: TimedModel) -> int:
+    checksum = zlib.crc32(model.x.data)
+    if model.iterate is None:
+        return checksum
+    return zlib.crc32(model.iterate.data, checksum)
+
+
+def _find_equal_checksums(reports: list[dict[int, int]]) -> dict[int, list[int]]:
+    """Return the ranks that reported each point, if their checksums all agree."""
+    equal = {}
+    for number in set[int]().union(*reports):
+        ranks = [rank for rank, report in enumerate(reports) if number in report]
+        if len({reports[rank][number] for rank in ranks}) == 1:
+            equal[number] = ranks
+    return equal
+
+
 class _SnapshotEvaluator:
     """`target_search.Evaluator` over the snapshots of all ranks; collective."""
 
@@ -404,19 +425,26 @@ class _SnapshotEvaluator:
     def _evaluate_averages(self, numbers: Sequence[int]) -> None:
         """Evaluate average models, each on one rank, and share the results."""
         rank, size, table = self._fabric.rank, self._fabric.size, self._table
-        assigned: list[Array] = []
+        identical = self._find_identical(numbers)
+        assigned: dict[int, Array] = {}
         for position, number in enumerate(numbers):
-            if position % size == rank:
-                assigned.append(np.empty_like(self._models[number].x))
-                self._compute_average(number, assigned[-1])
+            x, distance_squared = self._models[number].x, 0.0
+            if holders := identical.get(number):
+                if holders[position % len(holders)] == rank:
+                    assigned[number] = x
             else:
-                self._compute_average(number, None)
-        norms = [float(np.linalg.norm(x)) for x in assigned]
-        results = self._fabric.gather(
-            [*zip(self._evaluate_models(assigned), norms, strict=True)]
-        )
-        for position, number in enumerate(numbers):
-            result, norm = results[position % size][position // size]
+                if position % size == rank:
+                    assigned[number] = np.empty_like(x)
+                distance_squared = self._compute_average(number, assigned.get(number))
+            self._record_own_model(number, distance_squared)
+        scores = self._evaluate_models(list(assigned.values()))
+        own = {}
+        for (number, x), score in zip(assigned.items(), scores, strict=True):
+            own[number] = score, float(np.linalg.norm(x))
+        results: dict[int, tuple[Evaluation, float]] = {}
+        for part in self._fabric.gather(own):
+            results |= part
+        for number, (result, norm) in results.items():
             table.loss_of_mean[number] = result.loss
             table.loss_error[number] = result.error
             table.accuracy_of_mean[number] = result.accuracy
@@ -427,9 +455,17 @@ class _SnapshotEvaluator:
                 copy_to_local(table, number, result)
         margins = average_margins(self._settings.measure, vars(table))
         self._average.update((number, float(margins[number])) for number in numbers)
-        self._offer_averages(
-            numbers, dict(zip(numbers[rank::size], assigned, strict=True))
-        )
+        self._offer_averages(numbers, assigned)
+
+    def _find_identical(self, numbers: Sequence[int]) -> dict[int, list[int]]:
+        """Return the contributing ranks of the points at which their models are equal.
+
+        Other points are averaged, so the verification sees replicas that differ.
+        """
+        if not self._settings.identical:
+            return {}
+        own = {n: _checksum(self._models[n]) for n in numbers if self._contributes(n)}
+        return self._fabric.agree(own, _find_equal_checksums)
 
     def _offer_averages(self, numbers: Sequence[int], held: dict[int, Array]) -> None:
         """Pass evaluated average models to the saver; this rank has those in `held`."""
@@ -442,27 +478,40 @@ class _SnapshotEvaluator:
             if number == last:
                 saver.offer("final", number, held.get(number))
 
-    def _compute_average(self, number: int, out: Array | None) -> None:
-        """Compute a point's model into `out`, if any; record this rank's metrics."""
-        candidate, model = self._candidates[number], self._models[number]
-        table, size = self._table, self._fabric.size
-        steps, is_absent = self._steps_at(number), self._is_absent(number)
+    def _contributes(self, number: int) -> bool:
+        """Return whether this rank's snapshot is part of a point's model."""
+        candidate = self._candidates[number]
         if candidate.holders:
-            contributes = model.steps == steps and not is_absent
+            has_step = self._models[number].steps == self._steps_at(number)
+            return has_step and not self._is_absent(number)
+        if self._settings.servers:
+            return self._serves
+        return self._fabric.rank not in candidate.outdated + candidate.absent
+
+    def _compute_average(self, number: int, out: Array | None) -> float:
+        """Compute a point's model into `out`, if any; return the squared distance."""
+        candidate, model = self._candidates[number], self._models[number]
+        size, contributes = self._fabric.size, self._contributes(number)
+        if candidate.holders:
             divisor = candidate.holders
         elif self._settings.servers:
-            contributes, divisor = self._serves, 1  # their parts add up
+            divisor = 1  # their parts add up
         else:
-            omitted = candidate.outdated + candidate.absent
-            contributes, divisor = self._fabric.rank not in omitted, size - len(omitted)
+            divisor = size - len(candidate.outdated + candidate.absent)
         reduce = partial(self._reduce, contributes=contributes, scale=size / divisor)
         distance_squared = reduce(model.x, out)
         if model.iterate is not None:
             distance_squared = reduce(model.iterate, None)
-        table.time[number], table.copy_steps[number] = candidate.time, steps
-        table.copy_time[number] = math.nan if is_absent else model.time
         if candidate.holders and not contributes:  # this rank had that model earlier
-            distance_squared = 0.0
+            return 0.0
+        return distance_squared
+
+    def _record_own_model(self, number: int, distance_squared: float) -> None:
+        """Record the time, the steps and the distance of this rank's snapshot."""
+        table, is_absent = self._table, self._is_absent(number)
+        table.time[number] = self._candidates[number].time
+        table.copy_steps[number] = self._steps_at(number)
+        table.copy_time[number] = math.nan if is_absent else self._models[number].time
         if not self._serves and not is_absent:
             table.distance_squared[number] = distance_squared
 
@@ -535,7 +584,8 @@ class _SnapshotEvaluator:
         for start in range(0, len(models), self._per_pass):
             batch = models[start : start + self._per_pass]
             if self._like is not None:
-                on_device = [np.empty_like(self._like) for _ in batch]
+                further = [np.empty_like(self._like) for _ in batch[1:]]
+                on_device = [self._like, *further]
                 for model, buffer in zip(batch, on_device, strict=True):
                     copy(model, buffer)
                 batch = on_device
