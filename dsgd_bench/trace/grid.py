@@ -37,6 +37,12 @@ def is_grid_step(step: int) -> bool:
     return index > math.log2(step - 1) * STEPS_PER_OCTAVE
 
 
+def count_grid_steps(last: int) -> int:
+    """Return the number of grid steps from 0 to a positive step, inclusive."""
+    indices = range(math.floor(math.log2(last) * STEPS_PER_OCTAVE) + 1)
+    return 1 + len({math.ceil(2 ** (index / STEPS_PER_OCTAVE)) for index in indices})
+
+
 def time_after(seconds: float) -> float:
     """Return the first grid time at or after `seconds`; 0 counts as a grid time."""
     return time_at(index_after(seconds)) if seconds > 0.0 else 0.0

@@ -24,6 +24,7 @@ from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.resuming import StartingPoint
 from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
 from dsgd_bench.trial.scoring.evaluation import TimedModel, uses_grid_steps
+from dsgd_bench.trial.scoring.snapshot_budget import count_possible_snapshots
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.segments import Segment, SegmentResult
 from dsgd_bench.trial.worker import Recorder
@@ -142,6 +143,8 @@ class SegmentPlan:
             self._save(state, SegmentEnd.agree(fabric, result.elapsed, offsets))
         elif self.saves and not self._trial.failures.reforms:
             self._unsaved_end = SegmentEnd.agree(fabric, result.final.time, offsets)
+        # The evaluation needs the memory of the optimizer's and the algorithm's state.
+        self.result = structs.replace(result, state=CheckpointState())
         return not stopped
 
     def save_final_model(self, min_seconds: float = 0.0) -> None:
@@ -197,8 +200,9 @@ class SegmentPlan:
         if saved is not None:
             columns = dict(zip(COLUMN_NAMES, saved.rows.T, strict=True))
             snapshots.unpack(saved.copies, columns["start"] + columns["duration"] / 2)
-        elif allowed.limited:
-            snapshots.prefault()
+        elif self.fabric.kind == "mpi":
+            epoch = self.runtime.problem.samples
+            snapshots.prefault(count_possible_snapshots(self._trial, epoch))
         return snapshots
 
     def _save(self, state: Arrays, end: SegmentEnd, *, trained: bool = False) -> None:

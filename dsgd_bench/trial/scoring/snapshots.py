@@ -120,9 +120,9 @@ class Snapshots:
             grid.TIMES_PER_OCTAVE * math.sqrt(duration or 0.0) / capacity / 8
         )
 
-    def prefault(self) -> None:
-        """Zero the memory before the first snapshot, to avoid timed page faults."""
-        self._memory.fill(0.0)
+    def prefault(self, count: int | None = None) -> None:
+        """Touch the memory of `count` snapshots, or all, to avoid timed page faults."""
+        self._memory[:count].fill(0.0)
 
     def record(
         self, x: Array, steps: int, time: float, loss: float, spent: float
