@@ -289,6 +289,12 @@ class ProblemExtras:
         """Return a context whose gradients have no effect on later ones."""
         return nullcontext()
 
+    def release_vectors(self) -> None:
+        """Drop the references to an algorithm's vectors, so that they can be freed."""
+
+    def try_evaluation(self, sample: int) -> None:
+        """Raise an error if a batch of an evaluation with `sample` does not fit."""
+
 
 def extras_of(problem: Problem) -> ProblemExtras:
     """Return the optional members of a problem, which need not declare any."""

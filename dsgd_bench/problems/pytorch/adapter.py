@@ -43,6 +43,8 @@ from dsgd_bench.problems.base import (
 )
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
+from dsgd_bench.problems.pytorch.arguments import find_workload
+from dsgd_bench.problems.pytorch.backend_flags import configure_flags
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
 from dsgd_bench.problems.pytorch.classification import (
     ClassificationTask,
@@ -53,10 +55,15 @@ from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import (
     build_module,
     claim_parameters,
+    find_factory,
     seed_python_and_numpy,
 )
 from dsgd_bench.problems.pytorch.marked_parameters import tolerates_markers
-from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
+from dsgd_bench.problems.pytorch.memory import (
+    ParameterViews,
+    TorchContext,
+    is_out_of_memory,
+)
 from dsgd_bench.problems.pytorch.module_state import ModuleState
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
 from dsgd_bench.problems.pytorch.precision import (
@@ -67,7 +74,13 @@ from dsgd_bench.problems.pytorch.precision import (
     move_module,
 )
 from dsgd_bench.problems.pytorch.scoring import Score
-from dsgd_bench.problems.pytorch.task import Batch, Indices, ModulePlacement, Task
+from dsgd_bench.problems.pytorch.task import (
+    Batch,
+    Indices,
+    ModulePlacement,
+    Task,
+    split_evenly,
+)
 from dsgd_bench.problems.pytorch.workload_loader import build_workload
 from dsgd_bench.problems.pytorch.workload_task import PRIVATE_RANDOMNESS, WorkloadTask
 from dsgd_bench.problems.sampling import draw_subsample
@@ -150,7 +163,9 @@ class TorchProblem(ProblemExtras):
         self._usage = usage = usage or Usage()
         on_host = device.kind == "cpu"
         self._precision = usage.host_precision if on_host else device.precision
-        _configure_precision(self._precision)
+        find_function = find_workload if data is None else find_factory
+        find_function(module)  # imports the user's file
+        configure_flags(self._precision, module)
         self._placement = ModulePlacement(
             self._context, _torch_dtype(dtype), autocast_dtype(self._precision)
         )
@@ -243,10 +258,10 @@ class TorchProblem(ProblemExtras):
 
     def initial(self) -> Array:
         """Return the initial model, identical on every rank, as a new array."""
-        self._release_vectors()  # every phase of a trial begins here
+        self.release_vectors()  # every phase of a trial begins here
         return self._device.put(self._initial_model)
 
-    def _release_vectors(self) -> None:
+    def release_vectors(self) -> None:
         """Let go of all vectors except the model that the parameters view."""
         self._views.clear_cache()
         self._views.release_gradient()
@@ -423,6 +438,39 @@ class TorchProblem(ProblemExtras):
         validation = self._subsample(self.held or 0, sample * self.samples_validation)
         return [self._evaluate_or_diverge(x, training, validation) for x in models]
 
+    def try_evaluation(self, sample: int) -> None:
+        """Raise an error if a batch of an evaluation with `sample` does not fit."""
+        task = self._task
+        sets = [(task.train, self._subsample(self.samples, sample))]
+        if task.validation is not None:
+            size = sample * self.samples_validation
+            sets.append((task.validation, self._subsample(self.held or 0, size)))
+        x = self.initial()
+        with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
+            self._module.eval()
+            for samples, indices in sets:
+                first = split_evenly(indices, task.evaluation_batch)[0]
+                with torch.no_grad(), self._explaining_lack_of_memory():
+                    self._loss(samples.copy(first)).item()
+            self._module.train()
+
+    @contextmanager
+    def _explaining_lack_of_memory(self) -> Iterator[None]:
+        """Name the setting that limits an evaluation's batches, if one does not fit."""
+        try:
+            yield
+        except Exception as error:
+            if not is_out_of_memory(error):
+                raise
+            size = self._task.evaluation_batch
+            remedy = "lower measure.sample, or use a workload with an evaluation_batch"
+            if isinstance(self._task, WorkloadTask):
+                remedy = "return a smaller evaluation_batch from its function"
+            raise ConfigError(
+                f"{self._subject} runs out of memory in an evaluation, in batches of "
+                f"up to {size} samples: {remedy}"
+            ) from error
+
     def evaluate_shared(self, x: Array, sample: int, team: Team) -> Evaluation:
         """Evaluate a model together with other ranks; see `SharedEvaluation`."""
         training = self._subsample(self.samples, sample)
@@ -471,7 +519,8 @@ class TorchProblem(ProblemExtras):
     ) -> Score:
         """Evaluate the bound model `x`; the initial model cannot have diverged."""
         task = self._task
-        score = task.score(indices, validation=validation, team=team)
+        with self._explaining_lack_of_memory():
+            score = task.score(indices, validation=validation, team=team)
         if (
             not math.isfinite(score.loss)
             and isinstance(task, WorkloadTask)
@@ -588,7 +637,7 @@ class TorchProblem(ProblemExtras):
                     self.caveats.append(PRIVATE_RANDOMNESS)
                 elif self._usage.trains:
                     self.first_samples = self._task.summarize_first_samples()
-        self._release_vectors()
+        self.release_vectors()
 
     def _calibrate(self, task: WorkloadTask) -> None:
         """Let a workload find how its loss and metric are pooled over batches."""
@@ -604,10 +653,9 @@ class TorchProblem(ProblemExtras):
             torch.no_grad(),
         ):
             self._module.eval()
-            self.caveats += task.calibrate(
-                POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE,
-                self._usage.batch,
-            )
+            tolerance = POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE
+            with self._explaining_lack_of_memory():
+                self.caveats += task.calibrate(tolerance, self._usage.batch)
             self._module.train()
 
     def _probe_evaluation(self, *, validate: bool = False) -> torch.Tensor:
@@ -641,7 +689,7 @@ class TorchProblem(ProblemExtras):
         if number:
             step = np.random.default_rng(number).random(start.size, start.dtype)
             start = start + 2 * PROBE_STEP * (step - 0.5)
-        self._release_vectors()
+        self.release_vectors()
         x = self._device.put(start)
         self._views.bind_model(x)  # frees the previous model for the gradient
         out = self._device.put(start)
@@ -708,9 +756,3 @@ def step_seed(seed: int, rank: int, step: int) -> int:
 
 def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:
     return torch.float64 if dtype == np.float64 else torch.float32
-
-
-def _configure_precision(precision: str) -> None:
-    """Select deterministic cuDNN and the TF32 mode; the module may override both."""
-    torch.backends.cudnn.deterministic = True
-    allow_tf32(precision == "tf32")

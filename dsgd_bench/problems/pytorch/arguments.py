@@ -1,6 +1,6 @@
 """Arguments of a workload function or module factory, as settings of a study.
 
-This module does not import PyTorch, but the user's file that it loads usually does.
+PyTorch is imported only when a user's file is loaded.
 """
 
 from collections.abc import Callable, Mapping
@@ -91,13 +91,21 @@ def find_workload(name: str) -> Callable[..., Any]:
             f"problem setting workload is {name!r}; name a function as 'file.py:name' "
             "or 'package.module:name' (dsgd-bench new workload writes one)"
         )
-    function: Callable[..., Any] = loader.load(name)
+    function: Callable[..., Any] = _load_with_flags(name)
     if not callable(function):
         raise ConfigError(
             f"problem setting workload is {name!r}, which is a "
             f"{type(function).__name__}; name a function that returns a Workload"
         )
     return function
+
+
+def _load_with_flags(name: str) -> Any:
+    try:
+        from dsgd_bench.problems.pytorch.backend_flags import load_recording_flags
+    except (ImportError, OSError):  # the user's file reports the missing PyTorch
+        return loader.load(name)
+    return load_recording_flags(name)
 
 
 def _names(value: Any) -> list[str]:

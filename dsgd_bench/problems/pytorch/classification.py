@@ -121,6 +121,7 @@ class ClassificationTask:
             return TensorSamples(shaped, as_tensor(labels), context, evaluation_batch)
 
         self.module, self.data_bytes = module, data.nbytes
+        self.evaluation_batch = evaluation_batch
         self.train = samples(data.inputs, data.labels)
         self._held_out = samples(data.held_inputs, data.held_labels)
         self.validation: Samples | None = self._held_out

@@ -11,6 +11,7 @@ import torch
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.pytorch.backend_flags import load_recording_flags
 from dsgd_bench.problems.torch_models import MODELS
 
 _trained_parameters = weakref.WeakValueDictionary[int, torch.Tensor]()
@@ -96,7 +97,7 @@ def find_factory(name: str) -> Callable[..., Any]:
             "name your own function or class as 'package.module:name' or "
             "'file.py:name'"
         )
-    build = loader.load(name)
+    build = load_recording_flags(name)
     if not callable(build):
         raise ConfigError(
             f"problem setting module is {name!r}, which is a {type(build).__name__}; "

@@ -40,16 +40,13 @@ def as_tensor(array: NDArray[Any]) -> torch.Tensor:
             return torch.from_numpy(array)
 
 
-def allow_tf32(allowed: bool) -> None:
-    """Enable or disable TF32 in GPU matrix multiplications and convolutions.
-
-    This uses the flags that all PyTorch versions have. PyTorch 2.9 added new flags, but
-    setting them breaks code that reads the old ones, such as PyTorch's compiler.
-    """
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        torch.backends.cuda.matmul.allow_tf32 = allowed
-        torch.backends.cudnn.allow_tf32 = allowed
+def is_out_of_memory(error: BaseException) -> bool:
+    """Return whether an error, or its cause, is a failed allocation on any device."""
+    if isinstance(error, MemoryError | torch.cuda.OutOfMemoryError):
+        return True
+    if isinstance(error, RuntimeError) and "DefaultCPUAllocator" in str(error):
+        return True
+    return error.__cause__ is not None and is_out_of_memory(error.__cause__)
 
 
 def empty_cache() -> None:

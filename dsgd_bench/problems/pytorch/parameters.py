@@ -16,6 +16,9 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.pytorch.memory import ParameterViews
 
+ALIGNMENT_BYTES = 16
+"""Alignment that the GPU kernels of `torch.compile` may rely on."""
+
 
 class ParameterGuard:
     """Binds a module's parameters to a model vector and checks them for changes.
@@ -83,7 +86,7 @@ class ParameterGuard:
         parameters, parts = self._views.parameters, self._views.bind_model(x)
         copies = self._scratch
         if isolated:
-            copies = {index: torch.empty_like(part) for index, part in enumerate(parts)}
+            copies = dict(enumerate(map(_empty_aligned_like, parts)))
         for index, copy in copies.items():
             parameters[index].data = copy.copy_(parts[index])
         versions = [parameter._version for parameter in parameters]
@@ -153,6 +156,16 @@ class ParameterGuard:
                     f"shares memory with parameter {pair[0]}; tie weights by using one "
                     "Parameter in both places",
                 )
+
+
+def _empty_aligned_like(part: torch.Tensor) -> torch.Tensor:
+    """Return a tensor at the same offset from an aligned address as a contiguous one.
+
+    A model is compiled on these copies, and Inductor assumes that a parameter that is
+    aligned then stays aligned.
+    """
+    offset = part.data_ptr() % ALIGNMENT_BYTES // part.element_size()
+    return part.new_empty(offset + part.numel())[offset:].view(part.shape)
 
 
 def _overlapping_pair(tensors: dict[str, torch.Tensor]) -> tuple[str, str] | None:

@@ -17,9 +17,10 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Device
 from dsgd_bench.problems.base import Evaluation, ProblemExtras, ReadyCallback
+from dsgd_bench.problems.pytorch.backend_flags import allow_tf32
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.large_models import Architecture
-from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext, allow_tf32
+from dsgd_bench.problems.pytorch.memory import ParameterViews, TorchContext
 from dsgd_bench.problems.pytorch.parameters import ParameterGuard
 from dsgd_bench.problems.pytorch.precision import (
     Autotuning,

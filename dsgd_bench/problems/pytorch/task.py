@@ -83,6 +83,8 @@ class Task(Protocol):
         The metric that `score` computes.
     lazy : bool
         Whether the user's code produces the samples on demand.
+    evaluation_batch : int
+        The most samples in a batch of `score`.
     """
 
     key: str
@@ -93,6 +95,7 @@ class Task(Protocol):
     data_bytes: int
     metric: MetricInfo | None
     lazy: bool
+    evaluation_batch: int
 
     def forward(self, batch: Batch) -> Any:
         """Run the module, and return its output."""

@@ -141,6 +141,7 @@ class WorkloadTask:
         self.module: torch.nn.Module = workload.model
         self.labels: NDArray[np.int64] | None = workload.labels
         self.data_bytes = _tensor_bytes([workload.train, workload.validation])
+        self.evaluation_batch = workload.evaluation_batch
         self.has_own_loss = workload.loss is None
         self._meter = WorkloadMeter(self)
         self._scorer = WorkloadScorer(self._meter, code, placement.context.device)

@@ -18,7 +18,7 @@ from torch.nn.functional import cross_entropy
 from dsgd_bench.arrays import Array, Device
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.problems.data import LabeledData
-from dsgd_bench.problems.pytorch.memory import allow_tf32
+from dsgd_bench.problems.pytorch.backend_flags import allow_tf32
 from dsgd_bench.problems.torch_models import MODELS
 from dsgd_bench.tools.bench.gradient_cases import CLASSES, NetworkCase
 from dsgd_bench.tools.bench.kernel_cases import Kernel, TorchUpdate
