@@ -22,6 +22,24 @@ from dsgd_bench.spec.tuning import Family
 
 FOLDER = "pilot"
 
+PLATEAU_WARNING = (
+    "The target lies on a plateau: beyond it, the pilot's loss fell by less than its "
+    "seeds differ, so the times depend much on the seed. Choose an earlier target with "
+    "--target-steps, or evaluate more samples (measure.sample)."
+)
+
+
+class SearchFailure(Struct, frozen=True):
+    """A search or a check of an algorithm's learning rate that gave no usable rate.
+
+    `target_loss` is that of its runs, and `reason` completes "it failed because".
+    """
+
+    kind: str
+    ranks: LargePositiveInt
+    target_loss: FiniteFloat | None
+    reason: str
+
 
 class PilotRecord(Struct, frozen=True):
     """The choices of one pilot; None for a setting that the study states.
@@ -39,6 +57,12 @@ class PilotRecord(Struct, frozen=True):
         All-reduce's planned steps to the target; 0 before format 3.
     sample, families : int or None, and dict
         As in `PilotSpec`; since format 3.
+    revision : int
+        The rules that the pilot follows; see `study.pilot.revisions`. Since format 4.
+    is_on_plateau : bool
+        Whether the loss hardly falls beyond the target; since format 4.
+    failures : tuple of SearchFailure
+        Searches that have not succeeded since; since format 4.
     """
 
     target_loss: FiniteFloat | None
@@ -50,6 +74,9 @@ class PilotRecord(Struct, frozen=True):
     target_steps: NonNegativeInt = 0
     sample: SampleSize | None = None
     families: dict[str, Family] = {}
+    revision: LargePositiveInt = 1
+    is_on_plateau: bool = False
+    failures: tuple[SearchFailure, ...] = ()
 
     def __post_init__(self) -> None:
         searches = [  # JSON has no infinity

@@ -21,7 +21,6 @@ import numpy as np
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.config.cells.protocols import Search
 from dsgd_bench.study.pilot import derived_searches, rules
-from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import (
@@ -51,6 +50,7 @@ class Baseline:
     target: float | None
     searches: list[Search]
     warning: str = ""
+    is_on_plateau: bool = False
 
 
 def estimate_seconds(runs: PilotRuns) -> float | None:
@@ -86,7 +86,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     for _ in range(rules.MAX_MOVES):
         settings = [RunSettings(lr, momentum, seed) for seed in seeds]
         curves = runs.train_baseline(batches, budget, settings, intervals=intervals)
-        full = to_loss_curves(curves, budget)
+        full = [runs.to_loss_curve(curve, budget) for curve in curves]
         if all(curve.has_fallen for curve in full):
             break
         lr /= 2
@@ -97,7 +97,7 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     if not runs.reference.measure.has_target:
         if not has_budget:
             rules.reject_trivial(full)
-        target = choose_target(curves, interval)
+        target = choose_target(curves, interval, rules.find_floor(full))
         warning = rules.doubt_task(full, runs.compute_guess_loss())
         runs, expected = runs.with_target(target), MEDIAN_INTERVALS * interval
 
@@ -121,21 +121,12 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> Baseline | None:
     return Baseline(target, searches, warning)
 
 
-def to_loss_curves(curves: Sequence[Curve], budget: float) -> list[LossCurve]:
-    """Return the curves of runs of `budget` epochs in the form that `rules` reads."""
-    return [LossCurve(np.divide(c.epochs, budget), np.array(c.losses)) for c in curves]
-
-
-def choose_target(curves: Sequence[Curve], interval: float) -> float:
-    """Return a loss that other seeds meet too; an `interval` is in epochs."""
+def choose_target(curves: Sequence[Curve], interval: float, floor: float) -> float:
+    """Return a loss above `floor` that other seeds meet; `interval` is in epochs."""
 
     def list_losses(intervals: int) -> list[float]:
         return [np.interp(intervals * interval, c.epochs, c.losses) for c in curves]
 
-    # Every seed of the study evaluates another sample of a large data set.
-    # A single batch gives no standard error.
-    error = 2 * float(np.median(np.nan_to_num([curve.error for curve in curves])))
-    floor = max(curve.losses[-1] for curve in curves) + error
     fall = min(curve.losses[0] - curve.losses[-1] for curve in curves)
     target = max(
         float(np.median(list_losses(MEDIAN_INTERVALS))),

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -25,8 +26,10 @@ from dsgd_bench.study import message_fit, plan, results_folder, search_runs
 from dsgd_bench.study.pilot import (
     baseline,
     derived_searches,
+    failed_searches,
     other_searches,
     record,
+    revisions,
     rules,
     target_steps,
     workload_search,
@@ -37,6 +40,7 @@ from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, is_workload, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.pilot.stored_runs import FailedRunError
+from dsgd_bench.trace.pilot_record import PLATEAU_WARNING
 
 NO_CHOICES = PilotRecord(None, None, None)
 
@@ -125,10 +129,13 @@ def _complete(study: Study, setup: PilotSetup, *, may_run: bool) -> PilotRecord 
         chosen = _obtain_choices(study, setup) if may_run else chosen
     if chosen is None:
         return None
-    if chosen.target_steps and chosen.searches and is_workload(study):
-        chosen = _add_workload_searches(study, chosen, setup, may_run=may_run)
-    else:
+    if not (chosen.target_steps and chosen.searches and is_workload(study)):
         chosen = _add_searches(study, chosen, setup, may_run=may_run)
+    elif may_run:
+        run_task = partial(_settle, setup=setup)
+        chosen = _add_workload_searches(study, chosen, setup, run_task)
+    else:
+        chosen = _read_workload_searches(study, chosen, setup)
     if chosen and (chosen.target_steps or not resolve.list_for_pilot(study)):
         return structs.replace(chosen, families=find_families(study))
     return chosen
@@ -193,10 +200,22 @@ def prepare_runs(
                 reference, store, protocol, study.tables, largest, setup.is_narrow
             )
         )
+    revision = chosen.revision if chosen else _choose_revision(study, pilots, setup)
+    pilots = [replace(runs, revision=revision) for runs in pilots]
     sample = chosen.sample if chosen else None
     if chosen is None and is_workload(study):
         sample = target_steps.limit_sample(study, pilots[0])
     return [runs.with_sample(sample) for runs in pilots] if sample else pilots
+
+
+def _choose_revision(
+    study: Study, pilots: Sequence[PilotRuns], setup: PilotSetup
+) -> int:
+    """Return the revision of a pilot that has no record yet."""
+    if not is_workload(study):
+        return revisions.FIRST
+    folder = setup.results / study.name
+    return min(revisions.choose_revision(runs.reference, folder) for runs in pilots)
 
 
 def find_protocol(study: Study) -> protocols.Protocol:
@@ -297,20 +316,31 @@ def _add_searches(
     return structs.replace(chosen, searches=tuple(searches))
 
 
-def _add_workload_searches(
-    study: Study, chosen: PilotRecord, setup: PilotSetup, *, may_run: bool
+def _read_workload_searches(
+    study: Study, chosen: PilotRecord, setup: PilotSetup
 ) -> PilotRecord | None:
-    """Return the choices with all searches; None if some need a run that may not."""
+    """Return the choices with the stored searches; None if any has yet to run."""
+    open_tasks: list[workload_table.RateTask] = []
+
+    def collect_task(task: workload_table.RateTask) -> None:
+        open_tasks.append(task)
+
+    chosen = _add_workload_searches(study, chosen, setup, collect_task)
+    return None if open_tasks else chosen
+
+
+def _add_workload_searches(
+    study: Study, chosen: PilotRecord, setup: PilotSetup, settle: workload_table.Settle
+) -> PilotRecord:
+    """Return the choices with all searches; `settle` gets those without a result."""
     (runs,) = prepare_runs(study, setup, chosen)
     if chosen.target_loss is not None:
         runs = runs.with_target(chosen.target_loss)
-    pending: list[workload_table.RateTask] = []
-    settle = partial(_settle, setup=setup) if may_run else pending.append
     folder = setup.results / study.name
     searches = workload_table.derive_searches(
         study, runs, chosen.searches[0], folder, settle
     )
-    return None if pending else structs.replace(chosen, searches=tuple(searches))
+    return structs.replace(chosen, searches=tuple(searches))
 
 
 def _settle(
@@ -325,7 +355,9 @@ def _settle(
         if task.search.kind == BASELINE:
             raise
         setup.announce(f"warning: {name} keeps an untested rate, because {error}")
+        failed_searches.store(task.path, task.runs, task.search, str(error))
         return None
+    failed_searches.clear(task.path)
     with lock_records(task.path.parent):
         stored = (record.read(task.path) or NO_CHOICES).searches
         batches = derived_searches.count_batches(search)
@@ -334,6 +366,7 @@ def _settle(
             record.write(task.path, PilotRecord(None, None, None, searches=stored))
     if search.kind != BASELINE and not search.has_reached_target:
         setup.announce(f"warning: {name} missed the pilot's target at every rate")
+        failed_searches.store(task.path, task.runs, search, failed_searches.MISSED)
     # As in the record, so that later commands derive the same searches.
     return PilotRecord(None, None, None, searches=(search,)).searches[0]
 
@@ -357,11 +390,14 @@ def _run_tasks(tasks: dict[Path, other_searches.SearchTask], setup: PilotSetup) 
             try:
                 search = task.run()
             except Exception as error:  # noqa: BLE001 (the other searches can still run)
+                reason = f"its simulation failed ({loader.describe_failure(error)})"
                 setup.announce(
                     f"warning: {task.search.kind} keeps an untested learning rate, "
-                    f"because its simulation failed ({loader.describe_failure(error)})"
+                    f"because {reason}"
                 )
+                failed_searches.store(path, task.runs, task.search, reason)
                 continue
+            failed_searches.clear(path)
             record.write(path, PilotRecord(None, None, None, searches=(search,)))
         if task.is_search and not search.has_reached_target:
             setup.announce(
@@ -396,6 +432,8 @@ def add_settings(chosen: PilotRecord, study: Study, first: PilotRuns) -> PilotRe
         target_steps=max(1, round(first.planned_steps)),
         sample=first.reference.measure.sample if is_limited else None,
         families=find_families(study),
+        revision=first.revision,
+        is_on_plateau=chosen.is_on_plateau and first.is_revised,
     )
 
 
@@ -429,6 +467,7 @@ def _choose_for_all(
         lr=float(f"{lr:.3g}") if LR in keys else None,
         samples=factor * samples if BUDGET in keys else None,
         warnings=tuple(dict.fromkeys(warnings)),
+        is_on_plateau=any(choice.is_on_plateau for choice in choices),
     )
 
 
@@ -470,6 +509,7 @@ def _search_baseline(
         samples=samples if BUDGET in keys else None,
         warnings=(warning,) if found.warning else (),
         searches=tuple(found.searches),
+        is_on_plateau=found.is_on_plateau,
     )
 
 
@@ -533,4 +573,6 @@ def _describe_choices(chosen: PilotRecord, reference: Trial) -> list[str]:
         lines.append(
             "Algorithms with an Adam on each of n workers get sqrt(n) times lr."
         )
+    if chosen.is_on_plateau:
+        lines.append(f"warning: {PLATEAU_WARNING}")
     return lines + [f"warning: {warning}" for warning in chosen.warnings]

@@ -40,7 +40,7 @@ def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
     """Return the seconds of a pilot and its checks; None if only a GPU can tell."""
     if is_workload(study):
         runs, plain = forecast(study, setup).runs, find_plain(study)
-        if plain.compute.device != "cpu" and plain.compute.seconds:
+        if not durations.can_time(plain) and plain.compute.seconds:
             runs = [with_seconds(x, plain.compute.seconds) for x in runs]
         estimates = durations.estimate_trials(runs, setup.machine)
         return None if None in estimates else sum(filter(None, estimates))
@@ -129,7 +129,8 @@ def _list_first_runs(runs: PilotRuns) -> list[Trial]:
     if not workload_search.find_own_rate(runs.reference):
         coarse = workload_search.count_coarse_epochs(runs)
         is_reused = math.isclose(coarse, runs.target_epochs)
-        lengths += [coarse] * (len(rules.COARSE_RATES) - is_reused)
+        rates = TYPICAL_RATES if runs.uses_adam_rules else len(rules.COARSE_RATES)
+        lengths += [coarse] * (rates - is_reused)
     if not runs.reference.measure.has_target:
         lengths += [runs.budget_epochs] * workload_search.TARGET_SEEDS
         runs = runs.with_target(0.0)

@@ -76,11 +76,14 @@ class LossCurve:
         Fraction of the run, and the loss there; infinite once it has diverged.
     reached_at : float
         Fraction of the run from which the study's own target is met; else infinite.
+    error : float
+        Standard error of the final loss; NaN if its sample was a single batch.
     """
 
     progress: NDArray[np.float64]
     losses: NDArray[np.float64]
     reached_at: float = math.inf
+    error: float = 0.0
 
     @property
     def initial(self) -> float:
@@ -129,6 +132,7 @@ class Choice:
     target: float | None
     budget_factor: int = 1
     warning: str = ""
+    is_on_plateau: bool = False
 
 
 def choose(
@@ -166,14 +170,46 @@ def choose(
     if target_at:
         if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
             full.append(default)
-        warning = doubt_task(full, guess_loss)
-        return Choice(lr, _read_target(full, target_at), warning=warning)
-    short_lr = given_lr or 2 * lr
-    short = _train_seeds(train, short_lr, SHORT_FRACTION)
-    if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
-        full.append(default)
-        short.append(train(short_lr, SHORT_FRACTION, DEFAULT_SEED))
-    return Choice(lr, _choose_target(short, full), warning=doubt_task(full, guess_loss))
+        target = _read_target(full, target_at)
+    else:
+        short_lr = given_lr or 2 * lr
+        short = _train_seeds(train, short_lr, SHORT_FRACTION)
+        if (default := train(lr, 1, DEFAULT_SEED)).has_fallen:
+            full.append(default)
+            short.append(train(short_lr, SHORT_FRACTION, DEFAULT_SEED))
+        target = _choose_target(short, full)
+    return Choice(
+        lr,
+        target,
+        warning=doubt_task(full, guess_loss),
+        is_on_plateau=is_on_plateau(full, target_at or SHORT_FRACTION),
+    )
+
+
+def find_floor(full: Sequence[LossCurve]) -> float:
+    """Return the worst final loss, with a margin of two standard errors.
+
+    Every seed of the study evaluates another sample of a large data set. A sample of
+    one batch has no standard error, but the spread of the seeds' losses includes it.
+    """
+    error = float(np.median([curve.error for curve in full]))
+    if math.isnan(error):
+        error = _measure_spread(full)
+    return max(curve.final for curve in full) + 2 * error
+
+
+def is_on_plateau(full: Sequence[LossCurve], target_at: float) -> bool:
+    """Return whether the loss falls by less than the seeds differ, after `target_at`.
+
+    That is a fraction of the runs. At least their second half is examined.
+    """
+    start = min(target_at, 0.5)
+    falls = [np.interp(start, x.progress, x.losses) - x.final for x in full]
+    return bool(np.median(falls) < _measure_spread(full))
+
+
+def _measure_spread(full: Sequence[LossCurve]) -> float:
+    return float(np.std([curve.final for curve in full], ddof=1))
 
 
 def reject_trivial(full: Sequence[LossCurve]) -> None:
@@ -249,7 +285,7 @@ def _suits_one_worker(train: Train, lr: float, short_lr: float) -> bool:
 
 def _choose_target(short: Sequence[LossCurve], full: Sequence[LossCurve]) -> float:
     """Return a loss that is neither close to the final one nor met at the start."""
-    floor = max(curve.final for curve in full)
+    floor = find_floor(full)
     fall = min(curve.initial - curve.final for curve in full)
     short_loss = max(curve.final for curve in short)
     attainable = max(short_loss, floor + FLOOR_MARGIN * fall)
@@ -263,7 +299,7 @@ def _choose_target(short: Sequence[LossCurve], full: Sequence[LossCurve]) -> flo
 
 def _read_target(full: Sequence[LossCurve], progress: float) -> float:
     """Return the worst loss at a fraction of the runs, but above their final ones."""
-    floor = max(curve.final for curve in full)
+    floor = find_floor(full)
     fall = min(curve.initial - curve.final for curve in full)
     loss = max(float(np.interp(progress, c.progress, c.losses)) for c in full)
     target = max(loss, floor + MIN_FLOOR_MARGIN * fall)

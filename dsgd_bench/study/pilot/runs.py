@@ -15,15 +15,17 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import networks, read_study, sweep, tuned
-from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cells import forms, resolve
 from dsgd_bench.config.cells.protocols import SHIPPED, SMALL_RATIO, Protocol, Search
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.plugin_facts import evaluate_plugin_facts
-from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.config.rate_scaling import find_family, scale_optimizer
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import Problem, extras_of
 from dsgd_bench.problems.datafiles.settings import is_regression
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.forms import LargeMessagesSpec
 from dsgd_bench.spec.target_margins import average_margins
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -34,7 +36,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import durations, plan, search_runs, simulation
-from dsgd_bench.study.pilot import rules
+from dsgd_bench.study.pilot import revisions, rules
 from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.study.pilot.stored_runs import RunStore
 from dsgd_bench.study.stacked import runs as stacked_runs
@@ -68,6 +70,8 @@ BATCHED_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic")
 MAX_TORCH_BATCH, MAX_TORCH_PARAMETERS = 128, 1_000_000
 """Sizes up to which a PyTorch model is assumed to have memory for the global batch."""
 
+
+OVERLAPPED_BASELINE = "allreduce-bucketed"
 
 NARROW_ACCUMULATION = 8
 """The most accumulation with which the smaller job of ``submit`` runs all-reduce."""
@@ -116,6 +120,8 @@ class PilotRuns:
         The most ranks of the trials that need settings.
     is_narrow : bool
         Whether all-reduce accumulates on the reference size instead of using more.
+    revision : int
+        The rules that the pilot follows; see `revisions`.
     """
 
     reference: Trial
@@ -124,6 +130,17 @@ class PilotRuns:
     tables: Table = field(default_factory=dict)
     largest_size: float = math.inf
     is_narrow: bool = False
+    revision: int = revisions.FIRST
+
+    @property
+    def is_revised(self) -> bool:
+        """Whether the pilot follows the rules of the second revision."""
+        return self.revision > revisions.FIRST
+
+    @property
+    def uses_adam_rules(self) -> bool:
+        """Whether the rules of that revision for Adam and AdamW apply."""
+        return self.is_revised and bool(find_family(self.reference.optimizer))
 
     @property
     def is_on_mpi(self) -> bool:
@@ -208,7 +225,22 @@ class PilotRuns:
                 trial.optimizer, lr=lr, momentum=momentum, nesterov=momentum > 0
             )
             trials.append(structs.replace(trial, seed=seed, optimizer=optimizer))
+        return self._train_in_store(trials)
+
+    def _train_in_store(self, trials: Sequence[Trial]) -> list[Curve]:
+        if self.is_revised:
+            trials = [revisions.mark_run(trial) for trial in trials]
         return cast(RunStore, self.store).train(trials, self.problem.samples)
+
+    def to_loss_curve(self, curve: Curve, epochs: float) -> LossCurve:
+        """Return the curve of a run of `epochs` in the form that `rules` reads."""
+        error = curve.error
+        if math.isnan(error) and not self.is_revised:
+            error = 0.0
+        progress = np.divide(curve.epochs, epochs)
+        return LossCurve(
+            progress, np.array(curve.losses), curve.crossing / epochs, error
+        )
 
     def build_baseline(self, batches: int, epochs: float = 1.0) -> Trial:
         """Return all-reduce with `batches` of a worker in each step."""
@@ -225,7 +257,7 @@ class PilotRuns:
         trial = self._build_search_trial(
             search.ranks, search.accumulation, search.budget
         )
-        trial = structs.replace(trial, algorithm=algorithm)
+        trial = self._with_algorithm(trial, algorithm)
         if self.store:
             sources = loader.sources_used_by(trial.flat().values())
             facts = evaluate_plugin_facts(trial)
@@ -304,10 +336,10 @@ class PilotRuns:
         if self.store is None:
             shards = simulation.simulate_curve(trial)
             return _read_curve(trial, merging.assemble(shards))
-        (curve,) = self.store.train([trial], self.problem.samples)
-        progress = np.divide(curve.epochs, curve.epochs[-1] or 1)
-        reached_at = curve.crossing / (curve.epochs[-1] or 1)
-        return LossCurve(progress, np.array(curve.losses), reached_at)
+        (curve,) = self._train_in_store([trial])
+        if not self.is_revised:  # the target of a shared rate then has no margin
+            curve.error = 0.0
+        return self.to_loss_curve(curve, curve.epochs[-1] or 1)
 
     def compute_guess_loss(self) -> float:
         """Return the loss of predicting a data file's label without any input."""
@@ -392,11 +424,37 @@ class PilotRuns:
             table, *_ = sweep.alternatives(self.tables.get("compute", {}))
             loaders = int(np.max(table.get("loaders", 0)))
             compute = structs.replace(trial.compute, loaders=loaders)
-            return structs.replace(trial, compute=compute)
+            trial = structs.replace(trial, compute=compute)
+            return self._with_algorithm(trial, trial.algorithm)
         compute = search_runs.move_to_cpu(trial).compute
         compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
         network = networks.network_for(trial, None, 1)
         return structs.replace(trial, compute=compute, network=network)
+
+    def _with_algorithm(self, trial: Trial, algorithm: AlgorithmSpec) -> Trial:
+        """Return a run of an algorithm; on MPI, a large model sends 16 bits.
+
+        All-reduce then overlaps too. The overlapped form of another algorithm computes
+        other models, and has its own search.
+        """
+        is_sent = self.is_revised and self.is_on_mpi and trial.ranks > 1
+        if not (is_sent and self._has_large_model()):
+            return structs.replace(trial, algorithm=algorithm)
+        if algorithm.kind == BASELINE:
+            overlapped = ALGORITHMS[OVERLAPPED_BASELINE]
+            settings = {key: value for key, (_, value) in overlapped.settings.items()}
+            settings["buckets"] = forms.BUCKETS
+            algorithm = AlgorithmSpec(OVERLAPPED_BASELINE, settings, overlapped.rule)
+        if not ALGORITHMS[algorithm.kind].why_not_sixteen_bit(algorithm.settings):
+            settings = {**algorithm.settings, communication.KEY: "bfloat16"}
+            algorithm = structs.replace(algorithm, settings=settings)
+        return structs.replace(trial, algorithm=algorithm)
+
+    def _has_large_model(self) -> bool:
+        options = forms.read_options(self.tables)
+        if options and (options.large_model or options.large_problem):
+            return True
+        return self.problem.dimension > LargeMessagesSpec().parameters
 
 
 def _takes_global_batch(trial: Trial) -> bool:

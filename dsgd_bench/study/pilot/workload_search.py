@@ -31,6 +31,9 @@ TIE = 0.03
 
 TARGET_SEEDS, HALVINGS = 4, 3
 
+ADAM_START, COARSE_RATIO = 1e-3, 4.0
+"""PyTorch's default rate of Adam, and the ratio of the rates that are tried from it."""
+
 
 def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline | None:
     """Choose the target, and search all-reduce on the reference size.
@@ -43,12 +46,12 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline |
         batches, reference.optimizer, runs.protocol
     )
     lr = _minimize_loss(runs, batches, momentum)
-    target, warning = None, ""
+    target, warning, is_on_plateau = None, "", False
     if not reference.measure.has_target:
         for _ in range(rules.MAX_MOVES):
             settings = [RunSettings(lr, momentum, seed) for seed in list_seeds(runs)]
             curves = runs.train_baseline(batches, budget, settings)
-            full = baseline.to_loss_curves(curves, budget)
+            full = [runs.to_loss_curve(curve, budget) for curve in curves]
             if all(curve.has_fallen for curve in full):
                 break
             lr /= 2
@@ -57,14 +60,15 @@ def search_baseline(runs: PilotRuns, *, has_budget: bool) -> baseline.Baseline |
         if not has_budget:
             rules.reject_trivial(full)
         interval = runs.target_epochs / baseline.MEDIAN_INTERVALS
-        target = baseline.choose_target(curves, interval)
+        target = baseline.choose_target(curves, interval, rules.find_floor(full))
+        is_on_plateau = rules.is_on_plateau(full, runs.target_epochs / budget)
         warning = rules.doubt_task(full, runs.compute_guess_loss())
         runs = runs.with_target(target)
     start = structs.replace(guess_first_search(runs), lr=lr)
     first = run_search(runs, start, runs.build_baseline(batches), grows=not has_budget)
     if not first.has_reached_target:
         return None
-    return baseline.Baseline(target, [first], warning)
+    return baseline.Baseline(target, [first], warning, is_on_plateau)
 
 
 def guess_first_search(runs: PilotRuns) -> Search:
@@ -124,19 +128,30 @@ def _minimize_loss(runs: PilotRuns, batches: int, momentum: float) -> float:
         losses = list_losses(count_coarse_epochs(runs), rates)
         return rates[losses.index(min(losses))]
 
-    start = find_own_rate(runs.reference) or find_best(rules.COARSE_RATES)
-    if math.isclose(start, rules.COARSE_RATES[0], rel_tol=0.01):
+    start = find_own_rate(runs.reference)
+    if start is None and runs.uses_adam_rules:
+        epochs = count_coarse_epochs(runs)
+        coarse = climb(
+            lambda lr: list_losses(epochs, [lr])[0], ADAM_START, COARSE_RATIO
+        )
+        start = min(sorted(coarse), key=coarse.__getitem__)
+    elif start is None:
+        start = find_best(rules.COARSE_RATES)
+    is_lowest = math.isclose(start, rules.COARSE_RATES[0], rel_tol=0.01)
+    if is_lowest and not runs.uses_adam_rules:
         start = find_best([*rules.LOW_RATES, start])
     losses = climb(lambda lr: list_losses(runs.target_epochs, [lr])[0], start)
     return min(sorted(losses), key=losses.__getitem__)
 
 
-def climb(score: Callable[[float], float], start: float) -> dict[float, float]:
+def climb(
+    score: Callable[[float], float], start: float, ratio: float = RATE_RATIO
+) -> dict[float, float]:
     """Score rates around `start` until the lowest score is not at an edge."""
     scores: dict[int, float] = {}
 
     def find_rate(power: int) -> float:
-        return float(f"{start * RATE_RATIO**power:.3g}")
+        return float(f"{start * ratio**power:.3g}")
 
     best = 0
     for _ in range(1 + MAX_MOVES):

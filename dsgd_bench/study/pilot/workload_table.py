@@ -5,6 +5,11 @@ needs. Every other search is first derived from it. Up to 8 ranks, one run check
 rate. Above, a search at the largest size corrects it, and the sizes between get a part
 of the correction. An algorithm without shipped searches is searched at any size.
 
+With Adam, a search on one seed often finds a lucky rate, which is too high for others.
+Up to 8 workers, revision 2 therefore derives all rates from the reference's search:
+all-reduce's grows with the square root of the global batch, and its rivals' with the
+fourth root.
+
 A result is never replaced, and only a larger size adds one. Adding algorithms or sizes
 to a folder therefore changes no other trial.
 """
@@ -39,6 +44,12 @@ DOUBLINGS = (1, 2, 4, 8, 16, 32, 64)
 
 SEARCHED_ACCUMULATION = 2
 """The accumulation at which a form for large messages is searched."""
+
+MAX_DERIVED_DOUBLINGS = 3
+"""Doublings of the reference's global batch beyond which Adam's rate stays constant."""
+
+RIVAL_RATE_FACTOR = 0.8
+"""A rival's highest rate of Adam at the reference's batch, over all-reduce's."""
 
 
 @dataclass(frozen=True)
@@ -85,13 +96,19 @@ def derive_searches(
         if searches.takes_pilot_search(trial, kind) and trial.mpi_ranks <= most
     ]
     pilot = _SearchPilot(runs, trials, folder, settle, [first])
-    batches = _count_most_batches(study, trials)
+    searched = [trial for trial in trials if not _is_derived(runs, trial.ranks)]
+    batches = _count_most_batches(study, searched)
     # The runs on few ranks come first, because `submit` gives them a smaller job.
     pilot.search_baselines(min(batches, runs.most_narrow_batches))
     pilot.settle_rivals(is_search=False)
     pilot.search_baselines(batches)
     pilot.settle_rivals(is_search=True)
     return pilot.list_searches()
+
+
+def _is_derived(runs: PilotRuns, workers: int) -> bool:
+    """Return whether a size takes its rates from the reference's search alone."""
+    return runs.uses_adam_rules and workers <= CHECKED_RANKS
 
 
 def _count_most_batches(study: Study, trials: Sequence[Trial]) -> int:
@@ -118,14 +135,24 @@ class _SearchPilot:
     def __post_init__(self) -> None:
         self._table = self.runs.protocol.read_searches()
         self._results: dict[Form, list[Search]] = {}
+        self._derived_baselines = self._derive_baselines(self.baselines[0])
         self.baselines += self._read(self._locate(BASELINE))
+
+    def _derive_baselines(self, first: Search) -> list[Search]:
+        """Return `first` and its doublings, each with √2 times the previous rate."""
+        derived = [first]
+        for _ in range(MAX_DERIVED_DOUBLINGS):
+            batches = 2 * count_batches(derived[-1])
+            search = self._derive_from(derived, BASELINE, "", 1, batches, 0.0)
+            derived.append(structs.replace(search, lr=math.sqrt(2) * search.lr))
+        return derived
 
     def search_baselines(self, most_batches: int) -> None:
         """Search all-reduce until a search is near a global batch."""
         runs = self.runs
         while math.sqrt(2) * count_batches(self.baselines[-1]) < most_batches:
             batches = 2 * count_batches(self.baselines[-1])
-            search = self._derive(BASELINE, "", 1, batches, 0.0)
+            search = self._derive_from(self.baselines, BASELINE, "", 1, batches, 0.0)
             trial, path = runs.build_baseline(batches), self._locate(BASELINE)
             self.baselines.append(
                 self.settle(RateTask(runs, search, trial, path)) or search
@@ -149,8 +176,14 @@ class _SearchPilot:
         """Return a search for each algorithm, size, accumulation and transfer ratio."""
         cells = {(trial.ranks, trial.step_rank_batches) for trial in self.trials}
         cells.update(product(DOUBLINGS, DOUBLINGS[:-1]))
-        batches = sorted({ranks * count for ranks, count in cells})
-        table = [self._derive(BASELINE, "", 1, count, 0.0) for count in batches]
+        if self.runs.uses_adam_rules:  # the rate also depends on the number of workers
+            baseline_cells = cells
+        else:
+            baseline_cells = {(1, ranks * count) for ranks, count in cells}
+        table = [
+            self._derive(BASELINE, "", ranks, count, 0.0)
+            for ranks, count in sorted(baseline_cells)
+        ]
         for kind, settings in sorted(set(map(_identify, self.trials))):
             for ranks, count in sorted(cells) if kind != BASELINE else ():
                 for ratio in self._list_ratios(kind, settings, count):
@@ -180,7 +213,27 @@ class _SearchPilot:
     def _derive(
         self, kind: str, settings: str, ranks: int, count: int, ratio: float
     ) -> Search:
-        """Return a search before its correction, from the nearest shipped one."""
+        """Return a search before its correction; see `_identify` for `settings`."""
+        is_derived = _is_derived(self.runs, ranks)
+        baselines = self._derived_baselines if is_derived else self.baselines
+        search = self._derive_from(baselines, kind, settings, ranks, count, ratio)
+        if is_derived and kind != BASELINE:
+            first = baselines[0]
+            growth = ranks * count / count_batches(first)
+            limit = RIVAL_RATE_FACTOR * first.lr * growth**0.25
+            search = structs.replace(search, lr=min(search.lr, limit))
+        return _start_added_search(search, settings) if settings else search
+
+    def _derive_from(
+        self,
+        baselines: Sequence[Search],
+        kind: str,
+        settings: str,
+        ranks: int,
+        count: int,
+        ratio: float,
+    ) -> Search:
+        """Scale the nearest shipped search to a cell, and to all-reduce's searches."""
         sources = self._list_sources(kind, settings)
         sources = [search for search in sources if search.transfer_ratio == ratio]
         if kind != BASELINE and not settings:
@@ -198,15 +251,7 @@ class _SearchPilot:
             budget=shipped.budget * max(growth, 1),
         )
         optimizer, protocol = self.runs.reference.optimizer, self.runs.protocol
-        search = derived_searches.derive(resized, self.baselines, optimizer, protocol)
-        if not settings:
-            return search
-        return structs.replace(
-            search,
-            lr=other_searches.START_RATE_FACTOR * search.lr,
-            budget=other_searches.BUDGET_FACTORS[0] * search.budget,
-            protocol=settings,
-        )
+        return derived_searches.derive(resized, baselines, optimizer, protocol)
 
     def _classify(self, search: Search) -> Form | None:
         """Return the form of a search, unless it needs no correction."""
@@ -313,6 +358,20 @@ class _SearchPilot:
     def _read(path: Path) -> list[Search]:
         stored = record.read(path)
         return list(stored.searches) if stored else []
+
+
+def _start_added_search(baseline: Search, settings: str) -> Search:
+    """Return an added algorithm's first guess: a lower rate and a larger budget.
+
+    Only a shipped search has a protocol. An added algorithm uses that stored field for
+    its `settings`, by which `searches.find_pilot_search` matches it with its trials.
+    """
+    return structs.replace(
+        baseline,
+        lr=other_searches.START_RATE_FACTOR * baseline.lr,
+        budget=other_searches.BUDGET_FACTORS[0] * baseline.budget,
+        protocol=settings,
+    )
 
 
 def _identify(trial: Trial) -> tuple[str, str]:

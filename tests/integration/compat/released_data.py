@@ -109,6 +109,7 @@ OTHER_FORMATS = {
         1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json"),
         2: ("pilot-2", "results/study/pilot/d2f2e6218b0b6108.json"),
         3: ("pilot-3", "results/study/pilot/d2f2e6218b0b6108.json"),
+        4: ("pilot-4", "results/study/pilot/d2f2e6218b0b6108.json"),
     },
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")

@@ -15,6 +15,7 @@ from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.errors import StoppedError
 from dsgd_bench.plugins import loader
 from dsgd_bench.study import message_fit, plan
+from dsgd_bench.study.pilot import revisions
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.runs import _takes_global_batch, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
@@ -91,8 +92,10 @@ def test_batch_norm_and_adamw_get_a_target_and_checked_rates(study_with):
     lines = []
     setup = PilotSetup(Path("results"), announce=lines.append)
     study = calibrate(study_with(layer="BatchNorm1d"), setup)
-    assert "SGP on 3 ranks" in " ".join(lines)
-    assert "warning" not in " ".join(lines)
+    rounds = [line for line in lines if line.startswith("Pilot, ")]
+    assert rounds[0].endswith("lr 0.001")
+    assert "SGP on 3 ranks" in rounds[-1]
+    assert "untested" not in " ".join(lines)
     label_variance = 1.3  # 3 (1 - exp(-2)) / 2
     assert all(0 < trial.measure.target_loss < label_variance for trial in study.trials)
 
@@ -117,6 +120,7 @@ def test_a_stopped_pilot_repeats_no_run_and_hides_its_runs(study_with, monkeypat
     assert len(set(rounds)) == len(rounds) - 1
     assert not trials.find(Path("results"))
     runs = trials.read_trials(Path("results/study/_pilot"))
+    assert all(revisions.MARK_KEY in run.origins for run in runs)
     assert {run.seed for run in runs}.isdisjoint(x.seed for x in resumed.trials)
     assert calibrate(study, setup).trials == resumed.trials
     assert len(set(rounds)) == len(rounds) - 1

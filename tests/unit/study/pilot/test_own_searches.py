@@ -283,7 +283,8 @@ def test_the_chosen_rate_is_not_next_to_one_that_diverges(edge):
 def test_the_target_is_the_median_loss_unless_a_seed_is_slow(slowest, expected):
     epochs = np.arange(19.0)
     curves = [Curve(epochs, scale / (1 + epochs)) for scale in (0.9, 1.0, slowest)]
-    assert baseline.choose_target(curves, 1.0) == pytest.approx(expected, rel=0.01)
+    target = baseline.choose_target(curves, 1.0, floor=slowest / 19)
+    assert target == pytest.approx(expected, rel=0.01)
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import math
 import numpy as np
 import pytest
 
-from dsgd_bench.study.pilot.rules import LossCurve, NoAnswerError, choose
+from dsgd_bench.study.pilot.rules import LossCurve, NoAnswerError, choose, find_floor
 
 PROGRESS = np.linspace(0, 1, 25)
 
@@ -64,6 +64,35 @@ def test_a_steep_fall_of_an_unscaled_loss_is_not_zero():
         return LossCurve(PROGRESS, 1e6 * curve.losses)
 
     assert not choose_open(train).warning
+
+
+def sampled_training(speed, error):
+    """Return runs whose seeds' samples shift the loss by -0.01, 0 and 0.01."""
+
+    def train(lr, length, seed, **options):
+        curve = training(speed=speed)(lr, length, seed, **options)
+        shift = 0.01 * (seed - 1) if seed >= 0 else 0.0
+        return LossCurve(PROGRESS, curve.losses + shift, error=error)
+
+    return train
+
+
+@pytest.mark.parametrize(
+    ("error", "margin"), [(0.0, 0.0), (0.004, 0.008), (math.nan, 0.02)]
+)
+def test_one_evaluation_batch_gets_its_margin_from_the_seeds(error, margin):
+    train = sampled_training(100.0, error)
+    full = [train(1.0, 1, seed) for seed in range(3)]
+    assert find_floor(full) == pytest.approx(0.21 + margin)
+
+
+@pytest.mark.parametrize("target_at", [0.0, 0.4, 0.99])
+@pytest.mark.parametrize(("speed", "is_on_plateau"), [(3.0, False), (100.0, True)])
+def test_a_target_on_a_plateau_is_noticed(speed, is_on_plateau, target_at):
+    train = sampled_training(speed, math.nan)
+    choice = choose(train, 1.0, has_target=False, has_budget=True, target_at=target_at)
+    assert choice.is_on_plateau == is_on_plateau
+    assert choice.target > 0.21 + 2 * 0.008  # the deviation of the four seeds
 
 
 def test_only_an_open_budget_grows_for_a_hard_target():

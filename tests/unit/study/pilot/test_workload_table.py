@@ -7,10 +7,12 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_study
-from dsgd_bench.study.pilot import record, workload_search, workload_table
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study.pilot import record, revisions, workload_search, workload_table
 from dsgd_bench.study.pilot.calibration import apply_record
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.stored_runs import RunStore
 
 STUDY = "problem.hidden=[4]", "optimizer.kind=adamw", "slowdown.kind=none"
 
@@ -32,10 +34,11 @@ def pilot(tmp_path):
         record.write(task.path, PilotRecord(None, None, None, searches=searches))
         return search
 
-    def find_rates(ranks, kind="sgp"):
-        changes = f"study.ranks={ranks}", f"algorithm.kind={kind}"
+    def find_rates(ranks, kind="sgp", *others, revision=revisions.FIRST):
+        changes = f"study.ranks={ranks}", f"algorithm.kind={kind}", *others
         study = read_study("sweep", [*STUDY, *changes])
-        runs = PilotRuns(list_references(study)[0], tables=study.tables)
+        reference = list_references(study)[0]
+        runs = PilotRuns(reference, tables=study.tables, revision=revision)
         first = structs.replace(workload_search.guess_first_search(runs), lr=0.01)
         searches = workload_table.derive_searches(
             study, runs, first, Path(tmp_path), settle
@@ -62,6 +65,58 @@ def test_later_sizes_change_no_rate(pilot):
     assert not tasks
     assert find_rates("16,24,64").items() >= before.items()
     assert tasks == [("allreduce", 64), ("sgp", 64)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "ranks", "accumulation", "factor"),
+    [
+        ("allreduce", 8, 1, 1.0),
+        ("allreduce", 8, 4, 2.0),
+        ("allreduce", 8, 16, 8**0.5),
+        ("allreduce", 2, 1, 0.5),
+        ("sgp", 8, 1, 0.8),
+        ("sgp", 8, 4, 0.8 * 4**0.25),
+        ("sgp", 2, 1, 0.5),
+    ],
+)
+def test_adams_rates_up_to_8_ranks_follow_from_one_search(
+    pilot, kind, ranks, accumulation, factor
+):
+    find_rates, tasks = pilot
+    change = f"algorithm.compute.accumulation={accumulation}"
+    rates = find_rates(ranks, kind, change, revision=revisions.LATEST)
+    assert rates == {ranks: pytest.approx(0.01 * factor, rel=0.01)}
+    assert "allreduce" not in dict(tasks)
+
+
+@pytest.mark.slow
+def test_a_larger_size_is_searched_and_changes_no_derived_rate(pilot):
+    find_rates, tasks = pilot
+    change = "algorithm.compute.accumulation=2"
+    rates = find_rates("8,16", "allreduce", change, revision=revisions.LATEST)
+    assert rates == {8: 0.0141, 16: 0.01}
+    assert tasks == [("allreduce", 16), ("allreduce", 32)]
+
+
+@pytest.mark.parametrize(
+    ("revision", "batches", "kind", "dtype"),
+    [
+        (revisions.LATEST, 8, "allreduce-bucketed", "bfloat16"),
+        (revisions.LATEST, 1, "allreduce", None),
+        (revisions.FIRST, 8, "allreduce", None),
+    ],
+)
+def test_a_large_model_overlaps_and_sends_16_bits_on_mpi(
+    tmp_path, revision, batches, kind, dtype
+):
+    study = read_study("sweep", [*STUDY, "forms.large_model=true"])
+    store = RunStore(tmp_path, 2, Machine(), 2, print)
+    runs = PilotRuns(
+        list_references(study)[0], store, tables=study.tables, revision=revision
+    )
+    algorithm = runs.build_baseline(batches).algorithm
+    assert algorithm.kind == kind
+    assert algorithm.settings.get("communication_dtype") == dtype
 
 
 @pytest.mark.parametrize("ranks", [1, 2, 3, 16])
