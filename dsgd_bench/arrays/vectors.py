@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
+from numpy.typing import ArrayLike, DTypeLike, NDArray
 
 Array = NDArray[np.floating[Any]]
 """A model, gradient or buffer: a flat, contiguous NumPy or CuPy vector."""
@@ -41,6 +41,16 @@ def block_views(vectors: Sequence[Array]) -> Iterable[Sequence[Array]]:
     if len(parts) == 1:
         return (vectors,)
     return ([vector[part] for vector in vectors] for part in parts)
+
+
+def prefaulted_like(
+    like: NDArray[Any], dtype: DTypeLike | None = None, shape: int | None = None
+) -> NDArray[Any]:
+    """Like `numpy.empty_like`, but touch host pages, so that no step faults them in."""
+    buffer = np.empty_like(like, dtype, shape=like.shape if shape is None else (shape,))
+    if not on_gpu(buffer):
+        buffer.fill(0)
+    return buffer
 
 
 class Scratch:

@@ -18,7 +18,8 @@ def connect_windows(
 ) -> None:
     """Connect this thread, or an idle `thread`, to the `windows` of `ranks`.
 
-    Only MPI windows that span several nodes have anything to connect.
+    Only MPI windows that span several nodes, or that are large and in shared memory,
+    have anything to connect.
     """
     for window in windows:
         if (connect := getattr(window, "connect", None)) is None:

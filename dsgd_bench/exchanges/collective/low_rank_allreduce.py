@@ -103,7 +103,7 @@ class LowRankFactors:
         parameters: Sequence[Shape] = (),
     ) -> None:
         dtype = like.dtype
-        self._host = np.zeros(like.size, dtype) if on_gpu(like) else None
+        self._host = np.full(like.size, 0, dtype) if on_gpu(like) else None
         shapes = (
             _layer_shapes(parameters, columns)
             if parameters
@@ -113,7 +113,7 @@ class LowRankFactors:
             *(_factor_shapes(shape, columns) for shape in shapes), strict=True
         )
         self.residual = state.keep_numbered(
-            "lost", np.zeros(_total_size(shapes), dtype)
+            "lost", np.full(_total_size(shapes), 0, dtype)
         )
         product = np.zeros_like(self.residual)
         self.mean = product[: like.size]

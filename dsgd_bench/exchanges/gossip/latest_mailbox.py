@@ -9,10 +9,9 @@ design. That is acceptable for models, but gradients and push-sum weights must u
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-import numpy as np
-
 from dsgd_bench.arrays import Array, Scratch, finish
 from dsgd_bench.arrays.mixing import weighted_sum
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.exchanges.gossip.ring_buffers import EdgeRingBuffers
@@ -60,7 +59,7 @@ class LatestMailbox(EdgeRingBuffers):
         state: CheckpointState | None = None,
     ) -> None:
         super().__init__(fabric, x, sources, targets, slots)
-        self._outgoing, self._received = np.empty_like(x), np.empty_like(x)
+        self._outgoing, self._received = prefaulted_like(x), prefaulted_like(x)
         self._scratch = Scratch(x)
         self._overlapped = CommunicationThread(fabric)
         self.connect(self._overlapped)

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, Scratch, finish
 from dsgd_bench.arrays.mixing import weighted_sum
 from dsgd_bench.arrays.sixteen_bit import encoded_like
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.gossip.neighbor_exchange import NeighborExchange
 from dsgd_bench.exchanges.shared_memory_sum import SharedMemorySum, all_share_memory
 from dsgd_bench.exchanges.wire_format import check_range, sixteen_bit
@@ -84,7 +84,7 @@ class MessageMixer(CollectiveResource):
         self._fabric, self._rows, self._step = fabric, rows, step
         neighbors = [_neighbors(fabric.rank, row) for row in rows]
         self._message = message = self._create_message()
-        buffers = [np.empty_like(message) for _ in range(max(map(len, neighbors)))]
+        buffers = [prefaulted_like(message) for _ in range(max(map(len, neighbors)))]
         self._receives = [
             list(zip(buffers, ranks, strict=False)) for ranks in neighbors
         ]
@@ -138,7 +138,7 @@ class _SixteenBitMixer(MessageMixer):
     _fabric: "SixteenBitFabric"
 
     def _create_message(self) -> NDArray[Any]:
-        return encoded_like(self.x)
+        return prefaulted_like(encoded_like(self.x))
 
     def _begin(self) -> int:
         with self._fabric.converting(self.x, 1):

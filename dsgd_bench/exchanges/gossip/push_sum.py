@@ -16,6 +16,7 @@ import numpy as np
 from dsgd_bench.arrays import Array, copy, finish
 from dsgd_bench.arrays.mixing import scaled_sum, split
 from dsgd_bench.arrays.updates import debias
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.gossip.neighbor_exchange import NeighborExchange
 from dsgd_bench.exchanges.integrity.checksums import MessageChecksums
@@ -195,7 +196,7 @@ class PushSumBase(CollectiveResource):
         ]
 
     def _create_buffer(self) -> Array:
-        return np.empty_like(self.x, shape=self._shares.message_length)
+        return prefaulted_like(self.x, shape=self._shares.message_length)
 
     def _split(self, phase: PushSumPhase) -> list[tuple[Array, int]]:
         """Split off the outgoing shares, and return them with their targets."""

@@ -18,6 +18,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, blocks, copy
 from dsgd_bench.arrays.mixing import BlockPair, add_difference, exchange_pairs, mix_pair
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise.replicas import (
     HISTORY,
@@ -63,14 +64,14 @@ class AcceleratedReplicas(Replicas):
         super().__init__(fabric, x, self._apply_gradient, state)
         self._kappa, self._alpha = kappa, alpha
         self._update_model = update
-        self._before = np.empty_like(x)
-        self._difference = np.empty_like(self._local[blocks(self._local)[0]])
+        self._before = prefaulted_like(x)
+        self._difference = prefaulted_like(self._local[blocks(self._local)[0]])
         self._local_words = self._words.memory.view(float)
         self._record = np.zeros(3, np.int64)
         self._remote_words = self._record.view(float)
         memory, size, self._pairs = self._models.memory, x.size, []
         # full size: each block is the source of a put, and is in use until the flush
-        remote_momentum, self._momentum_blocks = np.empty_like(self._local), []
+        remote_momentum, self._momentum_blocks = prefaulted_like(self._local), []
         for part in blocks(self._local):
             momentum_part = slice(size + part.start, size + part.stop)
             self._pairs.append(

@@ -10,6 +10,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, Scratch, blocks
 from dsgd_bench.arrays.mixing import scaled_difference
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.pairwise.replicas import STEP_UNIT, ReplicaBase, Update
@@ -40,8 +41,8 @@ class LockFreeReplicas(ReplicaBase):
         update: Update,
         state: CheckpointState | None = None,
     ) -> None:
-        self._before = np.empty_like(x)
-        self._after = np.empty_like(x)
+        self._before = prefaulted_like(x)
+        self._after = prefaulted_like(x)
         super().__init__(fabric, x, update, state)
         # Two buffers: one difference is sent while the next block arrives. There is no
         # deeper prefetch, because an older block misses more concurrent averagings.

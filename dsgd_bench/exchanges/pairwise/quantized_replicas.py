@@ -107,7 +107,7 @@ class QuantizedReplicas(Replicas):
             for part in slices
         ]
         # full size: each block is the source of a put, and is in use until the flush
-        remote_blocks = np.empty(x.size, self._int_type)
+        remote_blocks = np.full(x.size, 0, self._int_type)
         self._remote_blocks = [(part, remote_blocks[part]) for part in slices]
         self._remote_model = np.empty(longest, x.dtype)
         self._remote_published = np.empty(longest, self._int_type)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.servers.parameter_server import (
     VERSION,
@@ -56,7 +57,7 @@ class GatedParameterServer(ParameterServer):
         self.present = np.ones(self.workers, np.bool_)
         self._held: dict[int, int] = {}  # worker -> staleness of its message
         # replies are sent one at a time from a copy, while further messages arrive
-        self._reply_buffer, self._copied_version = np.empty_like(self.part), -1
+        self._reply_buffer, self._copied_version = prefaulted_like(self.part), -1
         self._mutex, self._replying = fabric.mutex(), False
         self._reply_queue = deque[tuple[int, int, int]]()
 

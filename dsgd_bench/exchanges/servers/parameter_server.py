@@ -23,6 +23,7 @@ import numpy as np
 
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.arrays.mixing import scaled_sum
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.collective.bucketed_allreduce import split_evenly
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
@@ -106,7 +107,7 @@ class ParameterServer(CollectiveResource):
                 x[:0] if self._shards else state.keep_numbered("center", x.copy())
             )
         self._x = x
-        self._message = np.empty_like(self.part)
+        self._message = prefaulted_like(self.part)
         self._versions = state.keep_numbered("versions", np.zeros(1, np.int64))
         # on a worker: the last model version received from each server
         self._known_versions = state.keep_numbered("known", np.zeros(fabric.size))
@@ -236,7 +237,7 @@ class ParameterServer(CollectiveResource):
         A reply to another node overlaps with the next receive, to keep both directions
         of the link busy. It is sent from a copy, since the model may change meanwhile.
         """
-        reply_buffer = np.empty_like(self.part)
+        reply_buffer = prefaulted_like(self.part)
         yield self._x
         while (sender := self._next_sender()) is not None:
             self._receive(sender, self._message)
@@ -376,7 +377,7 @@ class SynchronousParameterServer(ParameterServer):
         is_server = self._rank in self._shards
         self._turns = _group_workers(self.workers, servers, index) if is_server else []
         self._gradients = [
-            np.empty_like(self._message)
+            prefaulted_like(self._message)
             for _ in range(max(map(len, self._turns), default=0))
         ]
 

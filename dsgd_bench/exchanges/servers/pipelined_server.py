@@ -7,10 +7,9 @@ directions of its link are busy at once. The sums and the models are those of
 
 from collections.abc import Callable, Iterator
 
-import numpy as np
-
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.arrays.mixing import scaled_sum
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.collective.bucketed_allreduce import split_evenly
 from dsgd_bench.exchanges.servers.parameter_server import (
@@ -83,7 +82,7 @@ class PipelinedParameterServer(ParameterServer):
         parts = split_evenly(0, self.part.size, len(self._chunks[0]))
         longest = max(part.stop - part.start for part in parts)
         inboxes = [
-            [np.empty_like(self.part, shape=longest) for _ in range(self.workers)]
+            [prefaulted_like(self.part, shape=longest) for _ in range(self.workers)]
             for _ in range(RECEIVES_AHEAD)
         ]
         yield self._x

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 import numpy as np
 
 from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.servers.parameter_server import (
     SENT_AT,
@@ -131,7 +132,7 @@ class RestartingParameterServer(ParameterServer):
 
     def serve(self) -> Iterator[Array]:
         """Serve until the last worker has left; yield the model after each gradient."""
-        reply_buffer = np.empty_like(self.part)
+        reply_buffer = prefaulted_like(self.part)
         if version := self._versions.item(0):  # a worker may have paused before it
             for worker in range(self.workers):
                 self._notifications.send(version, worker)

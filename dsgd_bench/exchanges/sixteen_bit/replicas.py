@@ -15,6 +15,7 @@ import numpy as np
 from dsgd_bench.arrays import Array, blocks
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 from dsgd_bench.arrays.sixteen_bit_steps import published_step
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.pairwise.replicas import (
     RemoteBlock,
@@ -33,7 +34,7 @@ which only a flush frees. Each flush drains the pipeline, so it must be rare."""
 def _allocate_segments(model: Array) -> list[list[RemoteBlock]]:
     """Group the blocks of `model` into segments, which all use the same buffers."""
     parts, segments = blocks(model), []
-    buffers = [np.empty_like(model[part]) for part in parts[:BLOCKS_PER_FLUSH]]
+    buffers = [prefaulted_like(model[part]) for part in parts[:BLOCKS_PER_FLUSH]]
     for first in range(0, len(parts), BLOCKS_PER_FLUSH):
         pairs = zip(parts[first:], buffers, strict=False)
         segments.append([(part, buffer[: model[part].size]) for part, buffer in pairs])
@@ -49,7 +50,7 @@ class SixteenBitReplicas(Replicas):
     def __init__(
         self, fabric: SixteenBitFabric, x: Array, update: Update, state: CheckpointState
     ) -> None:
-        self._link, self._remainder = HostLink(fabric, x), np.zeros(x.size, x.dtype)
+        self._link, self._remainder = HostLink(fabric, x), np.full(x.size, 0, x.dtype)
         self._format = SixteenBitFormat(fabric.format.name, self._remainder)
         super().__init__(fabric, x, update, state)
         self._model, self._segments = x, _allocate_segments(self._local)

@@ -15,6 +15,7 @@ from dsgd_bench.arrays import Array, SgdRule, on_gpu
 from dsgd_bench.arrays.summed_update import SummedVectors, summed_update
 from dsgd_bench.arrays.updates import ScratchPair
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.shared_memory_sum import all_share_memory
 from dsgd_bench.exchanges.wire_format import sixteen_bit
 from dsgd_bench.fabric.base import CollectiveResource, Fabric, check_vector
@@ -49,12 +50,13 @@ class RunningSums(CollectiveResource):
         self._rank, size = fabric.rank, fabric.size
         self._others = [rank for rank in range(size) if rank != self._rank]
         # the total of the other ranks' sums at the previous read, and at this one
-        self._seen, self._latest = np.zeros((2, x.size))
+        self._seen, self._latest = np.full((2, x.size), 0.0)
         self._unsent_sum, self._arrived = np.zeros_like(x), np.zeros_like(x)
         self._scratch = ScratchPair.like(x)
 
         length = size * (x.size + 2)  # one table on rank 0, which one call adds up
         self._window = fabric.vectors(1 if self._rank else length, self._seen)
+        connect_windows([self._window], [0])
         table = cast(Array, self._window.within_reach(0))[:length].reshape(size, -1)
         self._sums, self._counters = table[:, :-2], table[:, -2:].T
 

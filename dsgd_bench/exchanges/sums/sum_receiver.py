@@ -23,6 +23,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, copy, finish, on_gpu
 from dsgd_bench.arrays.dispatch import record_work
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
 from dsgd_bench.exchanges.connections import connect_windows
 from dsgd_bench.exchanges.sums.sum_slots import MAX_SLOTS, SumSlots
@@ -139,7 +140,7 @@ class SumReceiver:
             slice(at, min(at + length, x.size)) for at in range(0, x.size, length)
         ]
         like = memory[self._chunks[0]]
-        allocate = self._bus.empty_pinned_like if self._bus else np.empty_like
+        allocate = self._bus.empty_pinned_like if self._bus else prefaulted_like
         senders = min(fabric.size - 1, 1 if on_gpu(x) else MAX_SENDERS)
         depth = min(CHUNKS_PER_SENDER * senders, (fabric.size - 1) * len(self._chunks))
         self._buffers: list[NDArray[Any]]
@@ -150,7 +151,7 @@ class SumReceiver:
         else:
             self._buffers = [allocate(like) for _ in range(depth)]
         self._uploaded = (
-            np.empty_like(x, like.dtype, shape=like.size) if needs_upload else None
+            prefaulted_like(x, like.dtype, shape=like.size) if needs_upload else None
         )
 
     # --- the training thread

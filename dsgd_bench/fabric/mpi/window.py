@@ -1,5 +1,6 @@
 """MPI RMA windows: shared memory within a node, request-based RMA between nodes."""
 
+import mmap
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -25,6 +26,9 @@ the size adapts. Shorter chunks cost more in calls than they save in queueing de
 
 MAX_CHUNK_BYTES = 64 * 2**20
 """Largest chunk of a put. Open MPI's osc/rdma over TCP copies all data in flight."""
+
+MIN_MAPPED_BYTES = 2**20
+"""Size from which a partner's shared memory is mapped before the first step."""
 
 MAX_CACHED_WORDS = 1024
 """Operands whose buffers a window keeps. Locks take few distinct values, times many."""
@@ -128,17 +132,24 @@ class MpiWindow:
             self.flush = self._flush_requests
         self.sync: Callable[[], None] = self._win.Sync
         self._lengths = lengths
-        self.connect = self._connect if fabric.node_ranks < fabric.size else None
+        spans_nodes = fabric.node_ranks < fabric.size
+        has_pages = bool(reach) and lengths.max() * dtype.itemsize >= MIN_MAPPED_BYTES
+        self.connect = self._connect if spans_nodes or has_pages else None
         fabric.barrier()
         self._win.Lock_all(MPI.MODE_NOCHECK)
 
     def _connect(self, ranks: Sequence[int]) -> None:
-        """Make this thread's connections to `ranks`, by reading one element of each."""
+        """Make this thread's connections to `ranks`, by reading one element of each.
+
+        A vector in shared memory is read on every page, which maps it in this process.
+        """
         element = np.empty(1, self.memory.dtype)
         for rank in ranks:
             if self._lengths[rank]:
                 self.get(rank, slice(0, 1), element)
                 self._win.Flush(rank)
+            if (mapped := self._mapped.get(rank)) is not None:
+                mapped.view(np.uint8)[:: mmap.PAGESIZE].sum()
 
     def _check_shared_memory(self, nbytes: int) -> None:
         """Reject a window too large for shared memory, which would cause SIGBUS."""

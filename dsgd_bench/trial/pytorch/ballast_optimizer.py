@@ -2,9 +2,8 @@
 
 from typing import Any
 
-import numpy as np
-
 from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.spec.trial import OptimizerSpec
 from dsgd_bench.trial.ballast import BallastedProblem
 from dsgd_bench.trial.pytorch.trial_optimizer import TorchOptimizer
@@ -20,8 +19,8 @@ class BallastedTorchOptimizer(TorchOptimizer):
         self._positions = problem.positions
         like = problem.trained.initial()
         # Separate buffers, because `descend` may run during `update`.
-        self._update_buffers = [np.empty_like(like) for _ in range(2)]
-        self._descend_buffers = [np.empty_like(like) for _ in range(2)]
+        self._update_buffers = [prefaulted_like(like) for _ in range(2)]
+        self._descend_buffers = [prefaulted_like(like) for _ in range(2)]
 
     @property
     def learning_rates(self) -> list[tuple[slice, float]]:
