@@ -9,10 +9,11 @@ only ``slow`` ones. It has no case marked ``exhaustive``, ``slurm`` or ``hosts``
 every case marked ``ci``. A loop over ``sweep(cases)`` runs every third case.
 
 The quick tier has the cases of `SWEEP` that are not slow, so a new file in one of these
-folders enters it. Both it and the sample omit the expensive cases in
-``durations.json``, except for the `GUARDS`. After ``.ci/run`` or ``make test-all``
-on a quiet machine, update that record with ``make durations``; only the latter finds
-cases that have become cheap. The quick tier's own run adds no case to the record.
+folders enters it. It omits the expensive cases in ``durations.json``. So does the
+sample, except for the `GUARDS` and the sweep's cases of up to `MAX_SWEEP_SECONDS`.
+After ``.ci/run`` or ``make test-all`` on a quiet machine, update that record with
+``make durations``; only the latter finds cases that have become cheap. The quick tier's
+own run adds no case to the record.
 """
 
 import os
@@ -109,22 +110,20 @@ BESIDE_SWEEP = (
     "unit/report/tables",
     "unit/report/test_incomplete_results.py",
     "unit/report/test_report.py",
-    "unit/report/warnings",
-    "unit/study/pilot",
     "unit/study/ranks",
     "unit/study/reuse",
     "unit/study/submission",
-    "unit/study/test_allocation.py",
     "unit/study/test_countdown.py",
     "unit/study/test_durations.py",
-    "unit/study/test_gpu_fit.py",
     "unit/study/test_plugin_checks.py",
     "unit/study/test_process_count.py",
     "unit/trace/test_run_lengths.py",
-    "unit/trial/groups",
     "unit/trial/test_update_cost.py",
 )
 """The tests within `SWEEP` that concern other features, or a rare path of the sweep."""
+
+MAX_SWEEP_SECONDS = 0.5
+"""Longest recorded duration of a case of the sweep that CI runs, unless on ranks."""
 
 GUARDS = (
     "integration/compat/test_formats.py",
@@ -248,7 +247,7 @@ def pytest_collection_modifyitems(
         chosen = choose_per_function(only_slow)
         keep(lambda i: i in chosen or is_marked(i, "ci") or not is_marked(i, "slow"))
     if option.sample:  # last, or a case that was never timed would take the place
-        keep(lambda item: is_marked(item, "ci") or not is_expensive(item))
+        keep(lambda item: is_marked(item, "ci") or is_cheap_enough_for_ci(item))
         chosen = choose_per_function(items)
         keep(lambda item: item in chosen or not is_within(item.path, *EXTENSIONS))
 
@@ -287,6 +286,12 @@ def add_derived_markers(item: pytest.Item) -> None:
 def is_expensive(item: pytest.Item) -> bool:
     """Return whether a case exceeded the time limit of its suite."""
     return recorded_seconds(item.nodeid) > 0 and not is_within(item.path, *GUARDS)
+
+
+def is_cheap_enough_for_ci(item: pytest.Item) -> bool:
+    if is_quick_file(item.path) and not is_marked(item, "mpi"):
+        return recorded_seconds(item.nodeid) <= MAX_SWEEP_SECONDS
+    return not is_expensive(item)
 
 
 def is_exhaustive(item: pytest.Item) -> bool:

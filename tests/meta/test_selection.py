@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections import Counter, defaultdict
 from functools import cache
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -229,11 +230,32 @@ def test_only_the_sample_omits_expensive_cases(run_pytest, option, expected):
         *("unit/cli", "unit/config/overrides", "unit/config/cells", "unit/slowdowns"),
         *("algorithms", "unit/exchanges/gossip", "unit/fabric", "unit/trial/scoring"),
         *("unit/trace", "unit/analysis/selection", "unit/study/stacked", "unit/api"),
-        "unit/report/answer",
+        *("unit/report/answer", "unit/report/warnings", "unit/study/pilot"),
+        "unit/trial/groups",
     ],
 )
 def test_a_new_test_file_for_the_sweep_is_in_the_quick_tier(folder):
     assert selection.is_quick_file(selection.TESTS / folder / "test_new.py")
+
+
+@pytest.mark.parametrize(
+    ("file", "seconds", "markers", "expected"),
+    [
+        ("unit/study/pilot/test_new.py", 0.5, [], True),
+        ("unit/study/pilot/test_new.py", 0.51, [], False),
+        ("unit/study/pilot/test_new.py", 0.4, [pytest.mark.mpi], False),
+        ("unit/tools/test_new.py", 0.06, [], False),
+        ("unit/tools/test_new.py", 0.0, [], True),
+    ],
+)
+def test_ci_runs_the_cases_of_the_sweep_up_to_half_a_second(
+    file, seconds, markers, expected, monkeypatch
+):
+    monkeypatch.setattr(selection, "recorded_seconds", lambda _: seconds)
+    item = SimpleNamespace(
+        path=selection.TESTS / file, nodeid=file, iter_markers=lambda: markers
+    )
+    assert selection.is_cheap_enough_for_ci(item) == expected
 
 
 def test_quick_files_can_be_imported_without_the_optional_packages():
