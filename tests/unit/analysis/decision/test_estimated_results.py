@@ -1,0 +1,255 @@
+"""Results from simulated seeds, for rows whose throughput and samples are known."""
+
+from math import exp, hypot, log, sqrt
+
+import pytest
+from pytest import approx
+
+from dsgd_bench.analysis.decision.estimate import list_candidates
+from tests.support.runs.known_runs import (
+    add_seeds,
+    change,
+    disturb,
+    measured_row,
+    simulated_row,
+)
+from tests.support.runs.report_verdicts import make_runs, single_verdict
+
+MPI_ERROR = hypot(0.025, 0.025)
+"""Standard error of the ratio of two throughputs on MPI, each known to 2.5 %."""
+
+both_directions = pytest.mark.parametrize(
+    ("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")]
+)
+
+
+def find_winner(*rows):
+    return single_verdict(*rows).record()["result"]["winner"]
+
+
+def is_withheld(rival, *others):
+    others = others or [simulated_row("allreduce", 0.5)]
+    record = single_verdict(rival, *others).record()
+    assert (record["estimated_speedup"] is None) == bool(record["estimate_withheld"])
+    return record["estimated_speedup"] is None
+
+
+@pytest.mark.parametrize("fabric", ["mpi", "virtual"])
+@pytest.mark.parametrize(
+    ("gain", "cost", "noise", "winner"),
+    [
+        (1.8, 1.2, 0.1, "sgp"),
+        (0.9, 0.6, 0.0, "sgp"),
+        (1.2, 1.8, 0.1, "allreduce"),
+        (0.6, 0.9, 0.0, "allreduce"),
+        (1.5, 1.5, 0.1, None),
+        (1.8, 1.5, 0.6, None),
+        (1.5, 1.8, 0.6, None),
+    ],
+)
+def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
+    gain, cost, noise, winner, fabric
+):
+    verdict = single_verdict(
+        simulated_row("sgp", 0.4 * gain, 3 * cost, noise=noise, fabric=fabric),
+        simulated_row("allreduce", 0.4, 3, fabric=fabric),
+    )
+    speedup = gain / cost
+    margin = exp(2 * hypot(noise / sqrt(31), MPI_ERROR if fabric == "mpi" else 0))
+    record = verdict.record()
+    result = record["result"]
+    assert result["outcome"] == ("win" if winner else "too close to call")
+    assert (result["winner"], result["leader"]) == (winner, winner)
+    assert (result["rival"], result["baseline"]) == ("sgp", "allreduce")
+    assert (result["basis"], result["seeds"]) == ("simulated seeds", 32)
+    assert result["speedup"] == approx(speedup)
+    assert result["interval"] == approx((speedup / margin, speedup * margin))
+    assert verdict.result.factors == approx((gain, cost))
+    assert verdict.result.rival_leads == (winner == "sgp")
+    assert record["estimated_throughput_ratio"] == approx(gain)
+    assert record["estimated_sample_ratio"] == approx(cost)
+    assert record["estimated_leader"] == "sgp"
+    assert record["estimated_baseline"] == "allreduce"
+
+
+@both_directions
+@pytest.mark.parametrize(("lead", "wins"), [(1.099, False), (1.101, True)])
+def test_a_win_needs_a_lead_of_a_tenth(fast, slow, lead, wins):
+    winner = find_winner(simulated_row(fast, lead), simulated_row(slow))
+    assert winner == (fast if wins else None)
+
+
+@both_directions
+@pytest.mark.parametrize(("errors", "wins"), [(1.99, False), (2.01, True)])
+def test_a_win_needs_two_standard_errors(fast, slow, errors, wins):
+    lead = exp(errors * hypot(0.06, 0.08, MPI_ERROR))
+    winner = find_winner(
+        simulated_row(fast, lead, throughput_error=0.06),
+        simulated_row(slow, throughput_error=0.08),
+    )
+    assert winner == (fast if wins else None)
+
+
+@pytest.mark.parametrize(
+    ("kinds", "slow"),
+    [
+        (("sgp", "adpsgd", "dasgd"), "allreduce"),
+        (("allreduce", "allreduce-bucketed", "allreduce-balanced"), "sgp"),
+    ],
+)
+@pytest.mark.parametrize(("errors", "wins"), [(2.12, False), (2.14, True)])
+def test_the_best_of_three_is_tested_at_a_third_of_the_level(kinds, slow, errors, wins):
+    """The normal quantile of 1 - 0.05 / 3 is 2.128."""
+    best, *others = kinds
+    winner = find_winner(
+        simulated_row(best, exp(errors * hypot(0.1, MPI_ERROR)), throughput_error=0.1),
+        simulated_row(slow),
+        *(simulated_row(kind, 0.1) for kind in others),
+    )
+    assert winner == (best if wins else None)
+
+
+def test_few_seeds_widen_the_interval_and_only_shared_seeds_count():
+    """Six seeds have five degrees of freedom, and the usual 32 have 31."""
+    result = single_verdict(
+        simulated_row("sgp", 2, noise=0.1, seeds=6, fabric="virtual"),
+        simulated_row("allreduce", fabric="virtual"),
+    ).result
+    error = (1 + 2 / 5 - 2 / 31) * 0.1 / sqrt(5)
+    assert result.seeds == 6
+    assert result.interval[1] == approx(2 * exp(2 * error))
+
+
+def test_five_seeds_give_no_estimate_until_more_are_simulated():
+    rows = simulated_row("sgp", 2, seeds=5), simulated_row("allreduce")
+    result = single_verdict(*rows).record()["result"]
+    assert (result["basis"], result["remedy"]) == ("runs", "estimate")
+
+
+def test_the_seeds_overrule_a_lucky_run():
+    lucky = add_seeds(measured_row("sgp", 1.0, 0.8), 1.25, noise=0.3)
+    record = single_verdict(lucky, simulated_row("allreduce")).record()
+    assert (record["winner"], record["speedup"]) == ("sgp", approx(1.25))
+    assert record["result"]["winner"] == "allreduce"
+    assert record["result"]["speedup"] == approx(0.8)
+
+
+@pytest.mark.parametrize(
+    ("measured", "simulated", "expected"),
+    [
+        (10.0, 11.49, False),
+        (10.0, 11.51, True),
+        (10.0, 8.51, False),
+        (10.0, 8.49, True),
+        (0.1, 0.24, False),  # below 1, the difference is absolute
+        (0.1, 0.26, True),
+        (None, 9.0, False),
+    ],
+)
+def test_staleness_and_bytes_may_differ_by_15_percent(measured, simulated, expected):
+    stale = simulated_row("dasgd", staleness=simulated)
+    assert is_withheld(change(stale, "staleness", mean=measured)) == expected
+    sending = simulated_row("dasgd", bytes_out=simulated)
+    assert is_withheld(change(sending, "traffic", bytes_out=measured)) == expected
+
+
+@pytest.mark.parametrize("errors", [-3.01, -2.99, 2.99, 3.01])
+@pytest.mark.parametrize("repeats", [1, 4])
+def test_equal_seeds_count_with_a_deviation_of_2_percent(errors, repeats):
+    epochs = exp(errors * 0.02 * sqrt(1 / repeats + 1 / 32))
+    rival = add_seeds(measured_row("sgp", 1.0, epochs, repeats=repeats))
+    baseline = add_seeds(measured_row("allreduce", 0.5, repeats=repeats))
+    assert is_withheld(rival, baseline) == (abs(errors) > 3)
+
+
+def test_a_mismatch_of_the_baseline_also_withholds_the_estimate():
+    assert is_withheld(simulated_row("sgp", 2), simulated_row("allreduce", missed=9))
+
+
+@pytest.mark.parametrize(("epochs", "expected"), [(0.95, True), (1.05, False)])
+def test_a_mismatch_of_another_row_counts_only_if_it_ran_faster(epochs, expected):
+    other = add_seeds(measured_row("dasgd", 1.0, epochs), 1.2, noise=0.3, missed=9)
+    rows = simulated_row("sgp"), other, simulated_row("allreduce", 0.5)
+    assert is_withheld(*rows) == expected
+
+
+@pytest.mark.parametrize(
+    ("pace", "error", "speedup"),
+    [
+        (0.049, 0.0, 2.0),
+        (0.051, 0.0, 2 * exp(-0.051)),
+        (-0.051, 0.0, 2 * exp(0.051)),
+        (0.099, 0.05, 2.0),
+        (0.101, 0.05, 2 * exp(-0.101)),
+        (0.199, 0.0, 2 * exp(-0.199)),
+        (0.201, 0.0, None),
+        (-0.201, 0.0, None),
+    ],
+)
+def test_a_clearly_different_pace_before_the_target_replaces_the_mean(
+    pace, error, speedup
+):
+    rival = simulated_row("sgp", fabric="virtual", throughput_error=error)
+    rival = change(rival, "target", seconds=exp(pace))
+    record = single_verdict(rival, simulated_row("allreduce", 0.5)).record()
+    assert record["estimated_speedup"] == approx(speedup)
+
+
+@pytest.mark.parametrize(
+    ("baseline", "best", "other", "is_simulated"),
+    [
+        (1.0, 1.0, 1.149, True),  # within 1.15 of all-reduce
+        (1.0, 1.0, 1.151, False),
+        (4.0, 2.0, 2.49, True),  # within 1.25 of the best rival
+        (4.0, 2.0, 2.51, False),
+        (1.0, 2.0, 2.19, True),  # within 1.1 of a best rival that is far behind
+        (1.0, 2.0, 2.21, False),
+    ],
+)
+def test_the_limits_of_the_simulated_rows(baseline, best, other, is_simulated):
+    configs = single_verdict(
+        measured_row("allreduce", 1 / baseline),
+        measured_row("sgp", 1 / best),
+        measured_row("dasgd", 1 / other),
+    ).configs
+    kinds = [config.algorithm for config in list_candidates(configs)]
+    assert kinds == ["allreduce", "sgp", *["dasgd"] * is_simulated]
+    assert bool(list_candidates(configs, only_contested=True)) == (best <= baseline)
+
+
+def test_only_a_sweep_is_simulated():
+    configs = single_verdict(make_runs("sgp", 1.0), make_runs("allreduce", 2.0)).configs
+    assert not list_candidates(configs)
+
+
+@both_directions
+def test_a_disturbed_loser_widens_the_interval_toward_a_tie(fast, slow):
+    rows = simulated_row(fast, 2), disturb(simulated_row(slow), 0.2)
+    margin = exp(2 * MPI_ERROR)
+    low, high = 2 * 0.8 / margin, 2 * margin
+    expected = (low, high) if fast == "sgp" else (1 / high, 1 / low)
+    assert single_verdict(*rows).result.interval == approx(expected)
+
+
+@both_directions
+@pytest.mark.parametrize(
+    ("quiet_lead", "error", "wins"),
+    [(1.099, 0.0, False), (1.101, 0.0, True), (1.22, 0.1, False), (1.24, 0.1, True)],
+)
+def test_a_win_must_also_hold_on_a_quiet_machine(fast, slow, quiet_lead, error, wins):
+    assert log(1.22) < 2 * hypot(0.1, MPI_ERROR) < log(1.24)
+    winner = find_winner(
+        simulated_row(fast, quiet_lead / 0.8, throughput_error=error),
+        disturb(simulated_row(slow), 0.2),
+    )
+    assert winner == (fast if wins else None)
+
+
+@both_directions
+@pytest.mark.parametrize(("lead", "wins"), [(1.29, False), (1.31, True)])
+def test_a_win_must_exceed_the_cost_of_shared_cores(fast, slow, lead, wins):
+    winner = find_winner(
+        change(simulated_row(fast, lead), "times", sharing_cost=1.1),
+        change(simulated_row(slow), "times", sharing_cost=1.1 * 1.3),
+    )
+    assert winner == (fast if wins else None)

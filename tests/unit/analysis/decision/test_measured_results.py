@@ -1,0 +1,273 @@
+"""Results from measured runs, for rows whose throughput and samples are known."""
+
+from math import exp, sqrt
+
+import pytest
+from pytest import approx
+
+from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.confirmation import choose_pair
+from dsgd_bench.analysis.decision.doubts import DoubtKind, NoWinner
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.expected_times import ExpectedSamples, estimate_seconds
+from dsgd_bench.analysis.probe_checks import ProbeFault
+from dsgd_bench.analysis.ties import Closeness
+from tests.support.runs.known_runs import change, disturb, measured_row
+from tests.support.runs.report_verdicts import (
+    make_runs,
+    single_verdict,
+    store_confirmation,
+)
+from tests.support.runs.tuned_runs import search_record
+
+both_directions = pytest.mark.parametrize(
+    ("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")]
+)
+
+
+def summarize(*rows):
+    return compare_configs(group_runs([run for row in rows for run in row]))
+
+
+def decide(*rows, **options):
+    (verdict,) = decide_conditions(summarize(*rows), **options)
+    return verdict
+
+
+def list_doubts(verdict):
+    return [doubt.kind for doubt in verdict.doubt_causes]
+
+
+@pytest.mark.parametrize(
+    ("repeats", "outcome"), [(1, "ahead"), (5, "ahead"), (6, "win")]
+)
+@pytest.mark.parametrize(
+    ("gain", "cost", "leader"),
+    [
+        (1.8, 1.2, "sgp"),
+        (0.9, 0.6, "sgp"),
+        (1.2, 1.8, "allreduce"),
+        (0.6, 0.9, "allreduce"),
+    ],
+)
+def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
+    gain, cost, leader, repeats, outcome
+):
+    """Six unanimous pairs are the fewest with a two-sided p-value below 5 %."""
+    verdict = single_verdict(
+        measured_row("sgp", 0.4 * gain, 3 * cost, repeats=repeats),
+        measured_row("allreduce", 0.4, 3, repeats=repeats),
+    )
+    record = verdict.record()
+    result = record["result"]
+    assert (result["outcome"], result["leader"]) == (outcome, leader)
+    assert result["winner"] == (leader if outcome == "win" else None)
+    assert (result["rival"], result["baseline"]) == ("sgp", "allreduce")
+    assert (result["basis"], result["seeds"]) == ("runs", repeats)
+    assert (result["speedup"], result["is_bound"]) == (approx(gain / cost), False)
+    assert verdict.result.factors == approx((gain, cost))
+
+    # The older fields are the measured winner's.
+    power = 1 if leader == "sgp" else -1
+    assert record["winner"] == leader
+    assert record["seconds"] == approx(7.5 * min(1, cost / gain))
+    assert record["speedup"] == approx((gain / cost) ** power)
+    assert record["throughput_ratio"] == approx(gain**power)
+    assert record["sample_ratio"] == approx(cost**power)
+    assert record["speedup_is_significant"] == (outcome == "win")
+
+
+@both_directions
+def test_the_interval_of_six_pairs_spans_their_ratios(fast, slow):
+    ratios = [1.2 * 1.1**index for index in range(6)]
+    result = decide(make_runs(fast, *[1.0] * 6), make_runs(slow, *ratios)).result
+    power = 1 if fast == "sgp" else -1
+    assert result.speedup == approx((1.2 * 1.1**2.5) ** power)
+    assert result.interval == approx(sorted([1.2**power, ratios[-1] ** power]))
+
+
+@both_directions
+@pytest.mark.parametrize(
+    ("ratios", "outcome"),
+    [
+        ([1.0], "tie"),
+        ([1.099], "too close to call"),
+        ([1.101], "ahead"),
+        ([1.099] * 6, "tie"),
+        ([1.101] * 6, "win"),
+        ([1.05] * 5 + [1.101], "too close to call"),
+        ([1.05] * 5 + [1 / 1.099], "tie"),
+        ([1.05] * 5 + [1 / 1.101], "too close to call"),
+    ],
+)
+def test_a_tie_lies_within_a_tenth_and_a_lead_beyond_it(fast, slow, ratios, outcome):
+    rows = make_runs(fast, *[1.0] * len(ratios)), make_runs(slow, *ratios)
+    result = decide(*rows).result
+    assert result.outcome == outcome
+    assert (result.leader is None) == (outcome not in ("ahead", "win"))
+
+
+def test_without_a_target_a_significant_lead_may_be_small():
+    result = decide(
+        make_runs("sgp", *[1.0] * 6, target=None),
+        make_runs("allreduce", *[1.05] * 6, target=None),
+    ).result
+    assert (result.outcome, result.speedup) == ("win", approx(1.05))
+
+
+@pytest.mark.parametrize(("errors", "is_close"), [(1.49, True), (1.51, False)])
+def test_a_lead_must_exceed_one_and_a_half_standard_errors(errors, is_close):
+    """The log ratios g - 0.2 and g + 0.2 have the standard error 0.2."""
+    ratios = exp(errors * 0.2 - 0.2), exp(errors * 0.2 + 0.2)
+    verdict = decide(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", *ratios))
+    assert verdict.closeness is (Closeness.SEEDS if is_close else None)
+
+    rows = []
+    lead = exp(errors * 0.5 / sqrt(2))  # the spreads 0.3 and 0.4 combine to 0.5
+    for kind, seconds, spread in ("sgp", 1.0, 0.3), ("allreduce", lead, 0.4):
+        search = search_record({"optimizer.lr": 0.1}, spread=spread)
+        rows.append(change(make_runs(kind, seconds, seconds), "trial", tuning=search))
+    assert decide(*rows).closeness is (Closeness.SEEDS if is_close else None)
+
+
+@pytest.mark.parametrize(("resolution", "is_close"), [(0.49, False), (0.51, True)])
+def test_a_lead_must_exceed_the_resolution(resolution, is_close):
+    slower = make_runs("allreduce", 1.5, resolution=resolution)
+    verdict = decide(make_runs("sgp", 1.0), slower)
+    assert verdict.closeness is (Closeness.RESOLUTION if is_close else None)
+
+
+@pytest.mark.parametrize(
+    ("cost", "lead", "is_explained"),
+    [(1.3, 1.29, True), (1.3, 1.31, False), (1.101, 1.09, True), (1.099, 1.09, False)],
+)
+def test_shared_cores_explain_a_lead_up_to_their_cost(cost, lead, is_explained):
+    verdict = decide(
+        change(make_runs("sgp", 1.0), "times", sharing_cost=1.5),
+        change(make_runs("allreduce", lead), "times", sharing_cost=1.5 * cost),
+    )
+    assert (verdict.closeness is Closeness.SHARED_CORES) == is_explained
+
+
+@both_directions
+def test_a_miss_bounds_the_speedup_by_the_end_of_its_run(fast, slow):
+    missed = change(make_runs(slow, None), "quality", curve=((0.0, 2.0), (30.0, 0.6)))
+    result = decide(make_runs(fast, 4.0), missed).result
+    assert result.is_bound
+    assert result.speedup == approx(30 / 4 if fast == "sgp" else 4 / 30)
+
+
+def test_the_best_rival_faces_the_best_all_reduce():
+    times = {"dasgd": 1.5, "sgp": 1.0, "allreduce": 4.0, "allreduce-bucketed": 3.0}
+    verdict = decide(*(make_runs(kind, time) for kind, time in times.items()))
+    assert [row.algorithm for row in verdict.configs] == sorted(times, key=times.get)
+    record = verdict.record()
+    assert record["rival"] == record["result"]["baseline"] == "allreduce-bucketed"
+    assert (record["speedup"], record["result"]["speedup"]) == approx((3, 3))
+
+
+@pytest.mark.parametrize(
+    ("times", "reason"),
+    [
+        ({"sgp": [None], "allreduce": [None]}, NoWinner.MISSED),
+        ({"sgp": [0.0], "allreduce": [1.0]}, NoWinner.MET_AT_START),
+        ({"sgp": ["crashed"], "allreduce": ["crashed"]}, NoWinner.FAILED),
+        ({"sgp": [1.0, 1.0, "diverged"], "allreduce": [None]}, NoWinner.UNSTABLE),
+        ({"independent": [1.0]}, NoWinner.ONLY_CONTROL),
+    ],
+)
+def test_each_reason_for_having_no_winner(times, reason):
+    verdict = decide(*(make_runs(kind, *own) for kind, own in times.items()))
+    assert (verdict.no_winner, verdict.result.outcome) == (reason, "no winner")
+
+
+@pytest.mark.parametrize("kind", ["dasgd", "allreduce-bucketed"])
+@pytest.mark.parametrize(
+    ("status", "doubt"),
+    [("crashed", DoubtKind.FAILED), ("diverged", DoubtKind.DIVERGED), (None, None)],
+)
+def test_a_row_without_a_known_time_makes_a_result_unreliable(kind, status, doubt):
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", 2.0), make_runs(kind, status)
+    verdict = decide(*rows)
+    assert list_doubts(verdict) == ([doubt] if doubt else [])
+    assert verdict.result.outcome == ("unreliable" if doubt else "ahead")
+    lacks_baseline = doubt and kind == "allreduce-bucketed"
+    assert verdict.result.speedup == (None if lacks_baseline else approx(2))
+    assert verdict.record()["speedup"] == verdict.result.speedup
+
+
+@pytest.mark.parametrize(
+    ("kind", "factor", "is_missed"),
+    [("dasgd", 1.0, True), ("dasgd", 4.0, False), ("independent", 1.0, False)],
+)
+def test_an_absent_trial_counts_only_in_its_own_condition(kind, factor, is_missed):
+    (absent,) = make_runs(kind, 1.0, factor=factor)
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", 2.0)
+    doubts = list_doubts(decide(*rows, absent=[absent.trial]))
+    assert doubts == ([DoubtKind.ABSENT] if is_missed else [])
+
+
+@pytest.mark.parametrize(("slowed", "is_doubted"), [(1.099, False), (1.101, True)])
+def test_new_settings_may_slow_all_reduce_by_a_tenth(slowed, is_doubted):
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", 2 * slowed)
+    verdict = decide(*rows, revised=summarize(make_runs("allreduce", 2.0)))
+    assert list_doubts(verdict) == ([DoubtKind.REVISED] if is_doubted else [])
+
+
+@pytest.mark.parametrize(
+    ("left", "is_doubted"), [(0.26, False), (0.24, True), (0.0, True)]
+)
+def test_a_fault_counts_if_it_could_explain_the_lead(left, is_doubted):
+    """Without the fault, the loser might have needed the fraction `left` of 8 s."""
+    winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
+    faults = {loser[0].trial.id: [ProbeFault(None, "was disturbed", left)]}
+    doubts = list_doubts(decide(winner, loser, probe_faults=faults))
+    assert doubts == ([DoubtKind.FAULTY_PROBES] if is_doubted else [])
+    doubts = list_doubts(decide(winner, disturb(loser, 1 - left)))
+    assert doubts == ([DoubtKind.DISTURBED] if is_doubted else [])
+
+
+@pytest.mark.parametrize(("seconds", "is_close"), [(2.99, True), (3.01, False)])
+def test_the_control_competes_within_one_and_a_half_times_the_best(seconds, is_close):
+    rows = make_runs("allreduce", 2.0), make_runs("sgp", 4.0)
+    record = decide(*rows, make_runs("independent", seconds)).record()
+    assert record["control_is_competitive"] == is_close
+
+
+@pytest.mark.parametrize(("lead", "is_tested"), [(1.099, False), (1.101, True)])
+def test_a_lead_of_a_tenth_can_be_confirmed(lead, is_tested):
+    verdict = decide(make_runs("sgp", 1.0), make_runs("allreduce", lead))
+    assert bool(choose_pair(verdict.configs)) == is_tested
+    assert (verdict.result.remedy == "confirm") == is_tested
+
+
+@pytest.mark.parametrize(("runs", "repeats"), [(7, 10), (10, 15), (15, 20)])
+def test_an_open_result_asks_for_the_repeats_of_the_next_test(runs, repeats):
+    ratios = [(0.5, 2.0)[index % 2] for index in range(runs)]
+    result = decide(
+        make_runs("sgp", *[1.0] * runs), make_runs("allreduce", *ratios)
+    ).result
+    assert (result.remedy, result.repeats) == ("repeats", repeats)
+
+
+@pytest.mark.parametrize(("ratio", "winner"), [(1.5, "sgp"), (0.5, "allreduce")])
+def test_a_confirmation_holds_only_if_the_new_seeds_agree(ratio, winner):
+    verdict = decide(
+        make_runs("sgp", *[1.0] * 7),
+        make_runs("allreduce", 3.0, *[ratio] * 6),
+        stored=store_confirmation("sgp", "allreduce"),
+    )
+    (confirmation,) = verdict.confirmations
+    assert confirmation.has_held == (winner == "sgp")
+    assert confirmation.record()["speedup"] == approx(ratio)
+    assert verdict.winner.algorithm == winner
+    assert verdict.result.speedup == approx(ratio)
+
+
+def test_the_expected_time_pools_the_run_with_the_seeds_of_a_search():
+    """One run needs 8 s at 4 s per epoch, and three other seeds need 32 epochs."""
+    (config,) = summarize(measured_row("allreduce", 0.25, 2.0))
+    assert estimate_seconds(config) == approx(8)
+    pooled = estimate_seconds(config, ExpectedSamples(32.0, seeds=3))
+    assert pooled == approx((8 * 128**3) ** (1 / 4))

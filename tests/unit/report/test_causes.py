@@ -1,0 +1,154 @@
+"""The parts of each bar and the main cause of a loss, from chosen times per category."""
+
+import pytest
+from pytest import approx
+
+from dsgd_bench.analysis.metrics.goodput import FailureMetrics
+from dsgd_bench.report.answer.grid import list_columns
+from dsgd_bench.report.answer.verdict_reason import find_cause
+from dsgd_bench.report.figures.key import time_split
+from tests.support.runs.known_runs import change
+from tests.support.runs.report_verdicts import make_runs, single_verdict
+
+PARTS = "baseline_compute", "extra_samples", "injected", "waiting", "transfer", "rest"
+
+
+def spend(kind, epochs=1.0, **seconds):
+    """Return a run of 4 workers, each of which spends these seconds until the target."""
+    spans = {name: 4 * value for name, value in seconds.items()}
+    return make_runs(kind, float(sum(seconds.values())), epochs=epochs, spans=spans)
+
+
+def end_with_all_reduce(runs, seconds):
+    total = runs[0].target.seconds + seconds
+    return change(runs, "target", seconds=total, rule="all-reduce", all_reduce=seconds)
+
+
+def with_goodput(runs, goodput):
+    shares = {"goodput": goodput, "stalls": 1 - goodput}
+    shares |= {"lost_work": 0.0, "absence": 0.0, "checkpoints": 0.0}
+    return change(runs, failures=FailureMetrics(1.0, 1, shares, ((0.0, 4),), (), None))
+
+
+def read_bars(*rows):
+    """Return the fields of each bar in the figure's CSV file, by algorithm."""
+    panels = time_split.list_panels(list_columns([single_verdict(*rows)]))
+    bars = {}
+    for record in time_split.records(panels):
+        fields = {heading.name: value for heading, value in record.items()}
+        bars[fields["algorithm"]] = fields
+    return bars
+
+
+def list_parts(bar):
+    return [bar[part] for part in PARTS]
+
+
+@pytest.mark.parametrize("waiting", [0.5, 30.0], ids=["behind", "ahead"])
+@pytest.mark.parametrize(
+    ("epochs", "needed", "extra"), [(5.0, 8.0, 2.0), (4.0, 8.0, 0.0), (3.0, 6.0, 0.0)]
+)
+def test_a_bar_splits_the_gradients_at_the_samples_of_all_reduce(
+    epochs, needed, extra, waiting
+):
+    """The gradients of an epoch take 2 s, and all-reduce needs four epochs."""
+    others = {"injected": 1.5, "waiting": 0.7, "transfer": 3.0, "update": 0.4}
+    bars = read_bars(
+        spend("sgp", epochs, compute=2 * epochs, loading=0.2, **others),
+        spend("allreduce", 4.0, compute=8.0, waiting=waiting, transfer=1.0),
+    )
+    assert list_parts(bars["sgp"]) == approx([needed, extra, 1.5, 0.7, 3.0, 0.6])
+    assert list_parts(bars["allreduce"]) == approx([8, 0, 0, waiting, 1, 0])
+    assert bars["sgp"]["time"] == approx(2 * epochs + 5.8)
+    assert bars["allreduce"]["time"] == approx(9 + waiting)
+
+
+def test_every_rival_is_split_at_the_samples_of_the_best_all_reduce():
+    bars = read_bars(
+        spend("sgp", 3.0, compute=3.0),
+        spend("dasgd", 8.0, compute=8.0),
+        spend("allreduce", 1.0, compute=1.0, waiting=9.0),
+        spend("allreduce-bucketed", 2.0, compute=2.0, waiting=3.0),
+    )
+    assert list_parts(bars["sgp"]) == approx([2, 1, 0, 0, 0, 0])
+    assert list_parts(bars["dasgd"]) == approx([2, 6, 0, 0, 0, 0])
+
+
+def test_only_the_steps_before_the_target_count():
+    runs = spend("sgp", compute=1.0, waiting=3.0)
+    runs = change(runs, "times", seconds_to_target={"compute": 12.0, "waiting": 4.0})
+    bars = read_bars(runs, spend("allreduce", compute=9.0))
+    assert list_parts(bars["sgp"]) == approx([3, 0, 0, 1, 0, 0])
+
+
+def test_a_final_all_reduce_is_a_transfer_of_every_worker():
+    runs = end_with_all_reduce(spend("sgp", compute=3.0, transfer=1.0), 0.5)
+    bars = read_bars(runs, spend("allreduce", compute=9.0))
+    assert list_parts(bars["sgp"]) == approx([3, 0, 0, 0, 1.5, 0])
+
+
+def test_the_time_that_failures_cost_is_in_the_rest():
+    runs = with_goodput(spend("sgp", compute=3.0, waiting=1.0), 0.75)
+    bars = read_bars(runs, spend("allreduce", compute=9.0))
+    assert list_parts(bars["sgp"]) == approx([2.25, 0, 0, 0.75, 0, 1])
+
+
+def find_amount(winner, loser):
+    """Return the number in the main cause; each test makes it identify the cause."""
+    cause = find_cause(*single_verdict(winner, loser).configs)
+    return cause and float(cause.amount)
+
+
+@pytest.mark.parametrize(("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")])
+@pytest.mark.parametrize(
+    ("samples", "waiting", "amount"),
+    [
+        (1.26, 0.25, 1.26),
+        (1.24, 0.25, 20),  # the percentage of the time
+        (1.051, 0.0, 1.05),
+        (1.049, 0.0, None),
+        (1.04, 0.04, None),
+        (0.8, 1.0, 50),
+    ],
+)
+def test_the_cause_is_the_larger_factor_if_it_reaches_5_percent(
+    fast, slow, samples, waiting, amount
+):
+    epochs = 2 * samples
+    loser = spend(slow, epochs, compute=epochs, waiting=waiting * epochs)
+    assert find_amount(spend(fast, 2.0, compute=2.0), loser) == amount
+
+
+@pytest.mark.parametrize(
+    "category", ["waiting", "transfer", "injected", "group", "update", "loading"]
+)
+def test_the_cause_is_the_largest_excess_and_not_the_largest_category(category):
+    winner = spend("sgp", compute=5.0, **{category: 1.0})
+    loser = spend("allreduce", compute=6.0, **{category: 4.0})
+    assert find_amount(winner, loser) == 40
+
+
+def test_slower_gradients_are_given_as_a_ratio():
+    winner = spend("sgp", compute=2.0, waiting=1.0)
+    assert find_amount(winner, spend("allreduce", compute=5.0, waiting=2.0)) == 2.5
+
+
+@pytest.mark.parametrize(("samples", "amount"), [(1.4, 3.0), (1.5, 1.5)])
+def test_only_the_longer_final_all_reduce_is_a_cause(samples, amount):
+    """Its extra 2 s are a factor of 1.45 for 1.4 times the samples, and else 1.43."""
+    winner = end_with_all_reduce(spend("sgp", compute=2.45), 1.0)
+    loser = end_with_all_reduce(spend("dpsgd", samples, compute=2.45 * samples), 3.0)
+    assert find_amount(winner, loser) == amount
+
+
+def test_a_miss_needs_more_than_the_samples_of_its_whole_run():
+    missed = change(make_runs("sgp", None), "times", per_epoch=2.0)  # for 50 s
+    assert find_amount(spend("allreduce", 5.0, compute=10.0), missed) == 5
+
+
+@pytest.mark.parametrize(("goodput", "amount"), [(0.4, 40), (0.6, 75)])
+def test_failures_are_the_cause_if_they_cost_more_than_all_else(goodput, amount):
+    """An epoch takes 3 times as long, of which the goodput explains 2.25 or 1.5."""
+    winner = with_goodput(spend("sgp", compute=4.0), 0.9)
+    loser = with_goodput(spend("allreduce", compute=3.0, waiting=9.0), goodput)
+    assert find_amount(winner, loser) == amount

@@ -1,0 +1,342 @@
+"""Both sides of each warning's threshold, and the numbers that the warning gives."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.analysis.metrics.goodput import PARTS, FailureMetrics
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
+from dsgd_bench.analysis.metrics.run_record import TargetMetrics
+from dsgd_bench.fabric.all_reduce_methods import TIMINGS_KEY
+from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.warnings.checks import CHECKS, WarningContext
+from dsgd_bench.spec.cell import CellSpec
+from dsgd_bench.study.pilot import record
+from tests.support.runs.known_runs import change, measured_row, with_settings
+from tests.support.runs.report_placement import placements
+from tests.support.runs.report_verdicts import make_runs
+from tests.support.runs.tuned_runs import search_record
+
+
+def warn(kind, *rows, folder=Path("toy")):
+    """Return the text of a study's warnings of one kind."""
+    runs = [run for row in rows for run in row]
+    configs = compare_configs(group_runs(runs))
+    collected = CollectedTrials(folder, runs=runs)
+    context = WarningContext(configs, collected, decide_conditions(configs))
+    return " ".join(CHECKS[kind](context))
+
+
+def read_numbers(text):
+    return [float(word) for word in re.findall(r"(?<![\w.])\d+(?:\.\d+)?", text)]
+
+
+def one_run(kind="sgp", **options):
+    return make_runs(kind, 2.0, **options)
+
+
+def with_origin(runs, **provenance):
+    return change(runs, provenance=provenance, origin=RunEnvironment.of(provenance))
+
+
+@pytest.mark.parametrize(("runs", "warns"), [(5, True), (6, False)])
+def test_an_interval_needs_six_runs_of_every_row(runs, warns):
+    rows = make_runs("sgp", *[1.0] * runs), make_runs("allreduce", *[1.0] * 7)
+    assert read_numbers(warn("few-repeats", *rows))[:1] == ([5] if warns else [])
+
+
+@pytest.mark.parametrize(
+    ("fraction", "percent"), [(0.0199, []), (0.0201, [2]), (0.3, [30])]
+)
+def test_pauses_may_take_2_percent_of_the_worst_run(fraction, percent):
+    paused = change(one_run(), "times", pause_fraction=fraction)
+    assert read_numbers(warn("pauses", paused, one_run("allreduce"))) == percent
+
+
+@pytest.mark.parametrize(("resolution", "numbers"), [(0.199, []), (0.201, [2, 0.201])])
+def test_the_resolution_may_be_a_tenth_of_the_time(resolution, numbers):
+    longer = make_runs("allreduce", 50.0, resolution=1.0)
+    text = warn("coarse-copies", one_run(resolution=resolution), longer)
+    assert read_numbers(text) == numbers
+
+
+@pytest.mark.parametrize(
+    ("spacing", "key"), [(0.26, "measure.snapshots"), (0.24, "measure.average_window")]
+)
+def test_a_resolution_above_two_snapshots_is_due_to_noise(spacing, key):
+    assert key in warn("coarse-copies", one_run(resolution=0.5, spacing=spacing))
+
+
+@pytest.mark.parametrize("errors", [-2.01, -1.99, 1.99, 2.01])
+def test_the_lowest_loss_must_be_two_standard_errors_from_the_target(errors):
+    curve = (0.0, 2.0), (1.0, 0.5 + 0.1 * errors), (2.0, 1.0)
+    runs = change(make_runs("sgp", None), "quality", curve=curve, loss_error=0.1)
+    assert bool(warn("doubtful-target", runs)) == (abs(errors) < 2)
+
+
+@pytest.mark.parametrize(
+    ("errors", "count"), [((0.1, 0.1, 0.0), [2, 3]), ((0.1,) * 3, [])]
+)
+def test_sampled_losses_are_counted_beside_exact_ones(errors, count):
+    runs = make_runs("sgp", 1.0, 1.0, 1.0)
+    rows = [
+        change([x], "quality", loss_error=e) for x, e in zip(runs, errors, strict=True)
+    ]
+    assert read_numbers(warn("mixed-evaluation", *rows))[:2] == count
+
+
+@pytest.mark.parametrize(
+    ("seconds", "sent", "warns"), [(2.99, 0, True), (3.01, 0, False), (2.99, 8, False)]
+)
+def test_a_silent_row_competes_within_one_and_a_half_times_the_best(
+    seconds, sent, warns
+):
+    silent = change(make_runs("localsgd", seconds), "traffic", bytes_out=sent)
+    assert bool(warn("no-traffic", silent, one_run("allreduce"))) == warns
+
+
+@pytest.mark.parametrize(
+    ("times", "expected"),
+    [
+        ((1.0, 1.0, 1.0), {}),
+        ((1.0, 1.0, None), {"flatters": [1, 3]}),
+        ((1.0, None, None), {"flatters": [2, 3]}),
+        ((None, None, None), {"unreached": [0.5]}),
+        ((1.0, 1.0, "crashed"), {"crashed": [1, 3]}),
+        ((1.0, 1.0, "diverged"), {"diverged": [1, 3], "flatters": [1, 3]}),
+    ],
+)
+def test_misses_and_failures_are_counted(times, expected):
+    rows = make_runs("sgp", *times), make_runs("independent", None, None, None)
+    for kind in "flatters", "unreached", "not-sustained", "crashed", "diverged":
+        assert read_numbers(warn(kind, *rows))[:2] == expected.get(kind, []), kind
+
+
+def test_a_run_that_left_the_target_is_counted_once():
+    first, *others = make_runs("sgp", None, 1.0, 1.0)
+    left = change([first], "target", first=TargetMetrics(1.0, 1.0))
+    assert read_numbers(warn("not-sustained", left, others)) == [1, 3]
+    assert not warn("flatters", left, others)
+    assert not warn("unreached", left)
+
+
+def test_resumed_runs_are_counted_with_their_most_interruptions():
+    runs = make_runs("sgp", 1.0, 1.0, 1.0)
+    rows = [change([x], interruptions=n) for x, n in zip(runs, (0, 1, 4), strict=True)]
+    assert read_numbers(warn("interrupted", *rows)) == [2, 3, 4]
+    assert not warn("interrupted", runs)
+
+
+@pytest.mark.parametrize(
+    ("fraction", "seconds", "numbers"),
+    [(0.101, 0.0021, [1, 2, 10]), (0.099, 0.0021, []), (0.101, 0.0019, [])],
+)
+def test_loading_counts_from_a_tenth_of_the_time_and_2_ms(fraction, seconds, numbers):
+    runs = change(
+        one_run(), "times", loading_fraction=fraction, loading_per_step=seconds
+    )
+    assert read_numbers(warn("loading", runs, one_run("allreduce"))) == numbers
+
+
+@pytest.mark.parametrize(
+    ("ratio", "size", "warns"),
+    [(1.31, 2**18, True), (1.29, 2**18, False), (1.31, 2**18 - 1, False)],
+)
+def test_the_links_may_carry_30_percent_more_than_recorded(ratio, size, warns):
+    runs = change(one_run(), "traffic", nic_ratio=ratio, model_bytes=size)
+    assert bool(warn("excess-traffic", runs)) == warns
+
+
+@pytest.mark.parametrize(("size", "warns"), [(124_000, True), (126_000, False)])
+def test_a_slow_link_must_take_a_tenth_of_a_gradient(size, warns):
+    """100 steps of 4 gradients take 4 s, and 1 Gbit/s moves 125 kB in 1 ms."""
+    rows = []
+    for rate in 1e9, 1e11:
+        settings = {"slowdown.links.bandwidth": rate, "compute.accumulation": 4}
+        settings["compute.mode"] = "measured"
+        runs = with_settings(measured_row("sgp", spans={"compute": 4.0}), settings)
+        runs = change(runs, "times", steps_per_rank=(60, 40))
+        runs = change(runs, "trial", config_id=str(rate))
+        rows.append(change(runs, "traffic", model_bytes=size))
+    assert bool(warn("idle-links", *rows)) == warns
+
+
+@pytest.mark.parametrize(("network", "numbers"), [(9e9, [10, 9]), (1e10, [])])
+def test_a_known_network_must_reach_the_rate_of_the_condition(network, numbers):
+    runs = with_settings(one_run(), {"slowdown.links.bandwidth": 1e10})
+    simulated = with_settings(runs, {"network.inter_node.bandwidth": network})
+    simulated = change(simulated, fabric="virtual")
+    assert read_numbers(warn("unreached-rate", simulated)) == numbers
+    real = with_origin(change(runs, "trial", nodes=2), links={"rate": network})
+    assert read_numbers(warn("unreached-rate", real)) == numbers
+
+
+@pytest.mark.parametrize(
+    ("size", "reached", "numbers"),
+    [(2**20, 4.9e9, [10, 4.9]), (2**20, 5.1e9, []), (2**20 - 1, 4.9e9, [])],
+)
+def test_a_timed_all_reduce_must_reach_half_the_rate(size, reached, numbers):
+    seconds = 2 * 8 * size / reached  # a rank sends its vector at most twice
+    timing = {"nbytes": size, "seconds": {"blocking": {"ring": seconds, "library": 9}}}
+    runs = with_settings(one_run(), {"slowdown.links.bandwidth": 1e10})
+    runs = change(runs, provenance={TIMINGS_KEY: {"world": [timing]}})
+    assert read_numbers(warn("unreached-rate", runs)) == numbers
+
+
+@pytest.mark.parametrize(
+    ("failures", "stall_ratio", "kinds"),
+    [(0, 2.0, ["no-failure"]), (1, 2.0, []), (2, 0.99, []), (2, 1.0, ["recovering"])],
+)
+def test_failures_must_occur_and_leave_time_to_recover(failures, stall_ratio, kinds):
+    shares = dict.fromkeys(PARTS, 0.2)
+    metrics = FailureMetrics(2.0, failures, shares, ((0.0, 4),), (), stall_ratio)
+    runs = change(one_run(), failures=metrics)
+    assert [kind for kind in ("no-failure", "recovering") if warn(kind, runs)] == kinds
+
+
+@pytest.mark.parametrize(
+    ("ranks", "steps", "warns"),
+    [(16, 501, True), (16, 499, False), (8, 999, True), (7, 999, False)],
+)
+def test_k_times_the_ranks_must_save_the_root_of_k_in_steps(ranks, steps, warns):
+    rows = []
+    for size, own_steps in (4, 1000), (ranks, steps):
+        runs = with_settings(one_run("allreduce", steps=own_steps), {"ranks": size})
+        rows.append(change(runs, "trial", ranks=size, nodes=size))
+    numbers = read_numbers(warn("unscaled-rate", *rows))
+    assert numbers == ([4, ranks, 4 * 32] if warns else [])
+
+
+@pytest.mark.parametrize(("trials", "numbers"), [(12, []), (13, [12, 13])])
+def test_searches_must_have_equally_many_trials(trials, numbers):
+    rows = []
+    for kind, count in ("sgp", trials), ("allreduce", 12):
+        search = search_record({"optimizer.lr": 0.1}, trials=count)
+        rows.append(change(one_run(kind), "trial", tuning=search))
+    assert read_numbers(warn("unequal-tuning", *rows)) == numbers
+    assert not warn("partly-tuned", *rows)
+
+
+@pytest.mark.parametrize(
+    ("ranks", "steps", "warns"), [(9, 999, True), (9, 1000, False), (8, 999, False)]
+)
+def test_a_target_is_early_below_1000_steps_above_8_ranks(
+    tmp_path, ranks, steps, warns
+):
+    (tmp_path / "pilot").mkdir()
+    chosen = record.PilotRecord(0.5, 0.1, None, target_steps=steps)
+    record.write(tmp_path / "pilot" / "a.json", chosen)
+    runs = with_settings(one_run(), {"problem.kind": "torch"})
+    runs = change(runs, "trial", ranks=ranks, origins={"target": "pilot"})
+    assert bool(warn("early-target", runs, folder=tmp_path)) == warns
+
+
+@pytest.mark.parametrize(
+    ("every", "origin", "warns"),
+    [(2, "pilot", True), (1, "pilot", False), (2, "written", False)],
+)
+def test_a_period_of_two_steps_is_unsearched(every, origin, warns):
+    runs = with_settings(one_run("localsgd"), {"algorithm.every": every})
+    runs = change(runs, "trial", origins={"rate": origin})
+    assert bool(warn("unsearched-period", runs)) == warns
+
+
+@pytest.mark.parametrize(
+    ("hosts", "size", "kinds"),
+    [
+        ("aabb", 1, []),
+        ("aaab", 1, ["unequal-nodes"]),
+        ("aabb", 2, []),
+        ("aaaa", 4, ["single-worker"]),
+        ("a", 1, []),
+    ],
+)
+def test_groups_need_equal_nodes_and_a_partner(hosts, size, kinds):
+    fields = {
+        "ranks": len(hosts),
+        "ranks_per_worker": size,
+        "cell": CellSpec(row="sgp"),
+    }
+    runs = with_origin(change(one_run(), "trial", **fields), hosts=list(hosts))
+    assert [x for x in ("unequal-nodes", "single-worker") if warn(x, runs)] == kinds
+
+
+@pytest.mark.parametrize(("lost", "is_named"), [(0.199, False), (0.201, True)])
+def test_a_host_is_named_from_half_the_largest_disturbance(lost, is_named):
+    rows = []
+    for kind, fraction, worker in ("sgp", 0.4, 0), ("allreduce", lost, 3):
+        runs = with_origin(one_run(kind), hosts=["ant", "bee", "cow", "doe"])
+        disturbance = Disturbance(fraction, 0.9, "steal", (worker,))
+        rows.append(change(runs, "times", disturbance=disturbance))
+    text = warn("disturbed", *rows, one_run("dasgd"))
+    assert read_numbers(text) == [2, 3, 40]
+    assert re.findall(r"\b(?:ant|bee|cow|doe)\b", text) == ["ant", *["doe"] * is_named]
+
+
+@pytest.mark.parametrize(
+    ("ranks", "mps", "numbers"), [(1, False, []), (2, False, [2]), (2, True, [])]
+)
+def test_two_ranks_share_a_gpu_without_mps(ranks, mps, numbers):
+    gpus = [{"ranks": 1, "mps": False}, {"ranks": ranks, "mps": mps}]
+    text = warn("shared-gpus", with_origin(one_run(), gpus=gpus))
+    assert read_numbers(text) == numbers
+
+
+@pytest.mark.parametrize(("cores", "warns"), [("0-2", True), ("0-3", False)])
+def test_staged_averaging_needs_four_cores_on_every_rank(cores, warns):
+    runs = with_origin(
+        one_run("adpsgd"),
+        gpus=[{"ranks": 1, "mps": False}] * 2,
+        placement=placements(cores, "8-15"),
+        gpu_transport={"windows": "staged"},
+    )
+    assert bool(warn("staging-cores", runs)) == warns
+
+
+def test_ranks_that_share_cores_are_counted_in_the_largest_run():
+    small = change(one_run("allreduce"), "trial", ranks=3)
+    rows = [with_origin(x, oversubscribed=True, cores=2) for x in (small, one_run())]
+    assert read_numbers(warn("oversubscribed", *rows)) == [4, 2]
+    assert not warn("oversubscribed", one_run())
+
+
+@pytest.mark.parametrize(
+    ("kind", "library", "numbers"),
+    [("allreduce", "mpi", [1, 1]), ("allreduce", "nccl", []), ("sgp", "mpi", [])],
+)
+def test_only_all_reduce_needs_nccl(kind, library, numbers):
+    gpus = [{"ranks": 1, "mps": False}] * 2
+    runs = with_origin(one_run(kind), gpus=gpus, gpu_collectives={"library": library})
+    assert read_numbers(warn("no-nccl", runs)) == numbers
+
+
+@pytest.mark.parametrize(
+    ("paths", "numbers"), [(["avx2", "numpy"], [1, 2]), (["avx2", "avx512"], [])]
+)
+def test_one_rank_on_numpy_counts_for_its_run(paths, numbers):
+    compiled = with_origin(one_run("allreduce"), host_kernels=["avx2"])
+    runs = with_origin(one_run(), host_kernels=paths)
+    assert read_numbers(warn("numpy-kernels", runs, compiled)) == numbers
+
+
+@pytest.mark.parametrize(
+    ("library", "ranks", "warns"), [("B", 4, True), ("A", 4, False), ("B", 8, False)]
+)
+def test_runs_of_one_size_must_share_their_software(library, ranks, warns):
+    first = with_origin(one_run("allreduce"), mpi={"library": "A"})
+    other = with_origin(
+        change(one_run(), "trial", ranks=ranks), mpi={"library": library}
+    )
+    assert bool(warn("mixed-provenance", first, other)) == warns
+
+
+@pytest.mark.parametrize(("threads", "warns"), [("1", False), ("2", True)])
+def test_runs_must_share_their_machine_file(threads, warns):
+    first = change(one_run("allreduce"), machine={"threads_per_rank": "1"})
+    other = change(one_run(), machine={"threads_per_rank": threads})
+    assert bool(warn("mixed-machines", first, other)) == warns

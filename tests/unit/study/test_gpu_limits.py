@@ -1,0 +1,45 @@
+"""The number of ranks that can have a GPU of their own, from both sides of the limit."""
+
+import math
+from types import SimpleNamespace
+
+import pytest
+
+from dsgd_bench.config import read_study
+from dsgd_bench.study import gpu_fit
+from dsgd_bench.study.gpu_fit import GpuLimit
+
+
+@pytest.mark.parametrize(
+    ("ranks", "per_node", "shares"), [(8, 4, False), (9, 4, True), (8, 5, True)]
+)
+def test_ranks_share_a_gpu_only_beyond_the_limit(ranks, per_node, shares):
+    trial = SimpleNamespace(mpi_ranks=ranks, ranks_per_node=per_node)
+    assert GpuLimit(per_node=4, ranks=8).is_exceeded_by(trial) == shares
+
+
+def test_unequal_nodes_add_up_their_distinct_gpus():
+    limit = gpu_fit.find_limit_in_job("aaaabb", "012001")
+    assert (limit.per_node, limit.ranks) == (3, 5)
+
+
+@pytest.mark.parametrize(("rank", "gpu"), [(0, "x"), (1, "x"), (2, "y"), (4, "x")])
+def test_the_ranks_of_a_node_take_its_gpus_in_turn(rank, gpu, monkeypatch):
+    monkeypatch.setattr(gpu_fit, "list_visible_gpus", lambda: ["x", "y"])
+    fabric = SimpleNamespace(rank=rank, nodes=lambda: [*"ababa"], gather=lambda x: [x])
+    assert gpu_fit.gather_gpus(fabric) == [gpu]
+
+
+@pytest.fixture(scope="module")
+def measured_study():
+    changes = {"study.ranks": [3, 4, 8], "algorithm": {"kind": "sgp"}}
+    changes |= {"compute": {"mode": "measured", "device": "cuda"}}
+    return read_study("smoke", changes)
+
+
+@pytest.mark.parametrize(
+    ("limit", "sizes"),
+    [(1, []), (2, [2]), (3, [3]), (4, [3, 4]), (7, [3, 4]), (8, []), (math.inf, [])],
+)
+def test_only_the_sizes_above_the_limit_are_replaced(measured_study, limit, sizes):
+    assert gpu_fit.fit_sizes(measured_study, GpuLimit(4, limit))[0] == sizes
