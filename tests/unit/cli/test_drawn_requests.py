@@ -1,4 +1,4 @@
-"""Drawn commands: each value is in a trial, is named as left out, or is rejected.
+"""Drawn commands: each value is in a trial, is named as left out, or is invalid.
 
 ``python -m tests.unit.cli.test_drawn_requests 1000`` tries more of them.
 """
@@ -52,13 +52,8 @@ OPTIONS = {
     "--probe-forms": lambda _: True,
 }
 
-REJECTIONS = (
-    "would be mislabeled",
-    "would falsify the compression",
-    "applies to inter-node links",
-    "no trial fits them",
-)
-"""The errors of commands whose results would be mislabeled or empty."""
+COMPRESSING = {"powersgd", "sparta", "adpsgd-quantized"}
+LINK_RATES = {"200Mbit", "5Gbit", "40Gbit"}
 
 CONDITION = '[conditions.skewed]\nproblem.shards = { by = "dirichlet", alpha = 0.1 }\n'
 CHEAP = "--set=optimizer.lr=0.1", "--set=forms.accumulation=[1]", "--dry-run"
@@ -66,6 +61,23 @@ CHEAP = "--set=optimizer.lr=0.1", "--set=forms.accumulation=[1]", "--dry-run"
 
 def has_rate(trial, rate):
     return trial.slowdown.links.bandwidth == rate <= trial.network.inter_node.bandwidth
+
+
+def list_valid_rejections(algorithms, slowdowns, sizes, options):
+    """Return the errors for which a command gives a reason, as words that they have."""
+    errors = []
+    if "40Gbit" in slowdowns and "--profile=ethernet-100" not in options:
+        errors.append("would be mislabeled")  # the default network has 10 Gbit/s
+    if "--parameters=1M" in options and COMPRESSING.intersection(algorithms):
+        errors.append("would falsify the compression")
+    ranks_per_node = 2 if "--set=network.ranks_per_node=2" in options else 1
+    has_latency = "--set=slowdown.links.seconds=0.001" in options
+    if has_latency and ranks_per_node == 2 and 2 in sizes:
+        errors.append("applies to inter-node links")
+    needs_peers = set(slowdowns) <= LINK_RATES | {"large-messages", "skewed"}
+    if needs_peers and max(sizes) <= ranks_per_node:
+        errors.append("no trial fits them")
+    return errors
 
 
 def check_command(seed):
@@ -82,7 +94,8 @@ def check_command(seed):
     try:
         read = simulate._read_study(dispatch.parser("simulate").parse_args(words))
     except ConfigError as error:
-        causes = [cause for cause in REJECTIONS if cause in str(error)]
+        valid = list_valid_rejections(algorithms, slowdowns, sizes, options)
+        causes = [cause for cause in valid if cause in str(error)]
         if not causes:
             raise
         return f"rejected: {causes[0]}"
@@ -105,10 +118,20 @@ def check_command(seed):
     return "left out" if note else "whole"
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_each_requested_value_is_accounted_for(seed, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("seed", "outcome"),
+    [
+        (0, "rejected"),  # 40 Gbit/s on a slower network
+        (5, "rejected"),  # slow links on one rank
+        (27, "rejected"),  # PowerSGD on a padded model
+        (1, "left out"),  # the control under delays
+        (4, "left out"),  # slow links on one of two sizes
+        *((seed, "whole") for seed in (2, 6, 8, 10, 11)),
+    ],
+)
+def test_each_requested_value_is_accounted_for(seed, outcome, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    assert check_command(seed).startswith(("whole", "left out", "rejected"))
+    assert check_command(seed).startswith(outcome)
 
 
 if __name__ == "__main__":
