@@ -2,7 +2,6 @@
 
 import pytest
 from msgspec import structs
-from pytest import approx
 
 from dsgd_bench.analysis import probe_checks
 from dsgd_bench.io.trial_folder import TrialFolder
@@ -28,7 +27,9 @@ def read_probe(monkeypatch, tmp_path):
 
 def test_a_timing_is_the_mean_of_the_last_eight_steps(read_probe):
     timing = read_probe([1.9, 1.8, *[1.0] * 7]).timing
-    assert (timing.step, timing.gradient, timing.update) == approx((1.1, 0.5, 0.125))
+    assert (timing.step, timing.gradient, timing.update) == pytest.approx(
+        (1.1, 0.5, 0.125)
+    )
     assert timing.group == 0
 
 
@@ -47,4 +48,4 @@ def test_a_stall_takes_twice_the_median_and_adds_a_tenth(
 ):
     probe = read_probe(seconds, fabric)
     assert probe.has_stalled == (step is not None)
-    assert probe.timing.step == approx(step or sum(seconds) / 8)
+    assert probe.timing.step == pytest.approx(step or sum(seconds) / 8)

@@ -1,7 +1,6 @@
-"""The parts of each bar and the main cause of a loss, from chosen times per category."""
+"""The parts of each bar and the main cause of a loss, from chosen times."""
 
 import pytest
-from pytest import approx
 
 from dsgd_bench.analysis.metrics.goodput import FailureMetrics
 from dsgd_bench.report.answer.grid import list_columns
@@ -14,7 +13,7 @@ PARTS = "baseline_compute", "extra_samples", "injected", "waiting", "transfer", 
 
 
 def spend(kind, epochs=1.0, **seconds):
-    """Return a run of 4 workers, each of which spends these seconds until the target."""
+    """Return a run of 4 workers that each spend these seconds until the target."""
     spans = {name: 4 * value for name, value in seconds.items()}
     return make_runs(kind, float(sum(seconds.values())), epochs=epochs, spans=spans)
 
@@ -57,10 +56,10 @@ def test_a_bar_splits_the_gradients_at_the_samples_of_all_reduce(
         spend("sgp", epochs, compute=2 * epochs, loading=0.2, **others),
         spend("allreduce", 4.0, compute=8.0, waiting=waiting, transfer=1.0),
     )
-    assert list_parts(bars["sgp"]) == approx([needed, extra, 1.5, 0.7, 3.0, 0.6])
-    assert list_parts(bars["allreduce"]) == approx([8, 0, 0, waiting, 1, 0])
-    assert bars["sgp"]["time"] == approx(2 * epochs + 5.8)
-    assert bars["allreduce"]["time"] == approx(9 + waiting)
+    assert list_parts(bars["sgp"]) == pytest.approx([needed, extra, 1.5, 0.7, 3.0, 0.6])
+    assert list_parts(bars["allreduce"]) == pytest.approx([8, 0, 0, waiting, 1, 0])
+    assert bars["sgp"]["time"] == pytest.approx(2 * epochs + 5.8)
+    assert bars["allreduce"]["time"] == pytest.approx(9 + waiting)
 
 
 def test_every_rival_is_split_at_the_samples_of_the_best_all_reduce():
@@ -70,27 +69,27 @@ def test_every_rival_is_split_at_the_samples_of_the_best_all_reduce():
         spend("allreduce", 1.0, compute=1.0, waiting=9.0),
         spend("allreduce-bucketed", 2.0, compute=2.0, waiting=3.0),
     )
-    assert list_parts(bars["sgp"]) == approx([2, 1, 0, 0, 0, 0])
-    assert list_parts(bars["dasgd"]) == approx([2, 6, 0, 0, 0, 0])
+    assert list_parts(bars["sgp"]) == pytest.approx([2, 1, 0, 0, 0, 0])
+    assert list_parts(bars["dasgd"]) == pytest.approx([2, 6, 0, 0, 0, 0])
 
 
 def test_only_the_steps_before_the_target_count():
     runs = spend("sgp", compute=1.0, waiting=3.0)
     runs = change(runs, "times", seconds_to_target={"compute": 12.0, "waiting": 4.0})
     bars = read_bars(runs, spend("allreduce", compute=9.0))
-    assert list_parts(bars["sgp"]) == approx([3, 0, 0, 1, 0, 0])
+    assert list_parts(bars["sgp"]) == pytest.approx([3, 0, 0, 1, 0, 0])
 
 
 def test_a_final_all_reduce_is_a_transfer_of_every_worker():
     runs = end_with_all_reduce(spend("sgp", compute=3.0, transfer=1.0), 0.5)
     bars = read_bars(runs, spend("allreduce", compute=9.0))
-    assert list_parts(bars["sgp"]) == approx([3, 0, 0, 0, 1.5, 0])
+    assert list_parts(bars["sgp"]) == pytest.approx([3, 0, 0, 0, 1.5, 0])
 
 
 def test_the_time_that_failures_cost_is_in_the_rest():
     runs = with_goodput(spend("sgp", compute=3.0, waiting=1.0), 0.75)
     bars = read_bars(runs, spend("allreduce", compute=9.0))
-    assert list_parts(bars["sgp"]) == approx([2.25, 0, 0, 0.75, 0, 1])
+    assert list_parts(bars["sgp"]) == pytest.approx([2.25, 0, 0, 0.75, 0, 1])
 
 
 def find_amount(winner, loser):

@@ -7,7 +7,6 @@ import math
 
 import pytest
 from msgspec import structs
-from pytest import approx
 
 from dsgd_bench.analysis.probe_checks import Timing
 from dsgd_bench.config import read_study
@@ -28,7 +27,7 @@ STUDY = {
 
 @pytest.fixture(scope="module")
 def open_trials():
-    return {trial.algorithm.kind: trial for trial in read_study(STUDY).trials}
+    return {trial.cell.row: trial for trial in read_study(STUDY).trials}
 
 
 def choose_accumulation(trial, timings):
@@ -100,7 +99,7 @@ def test_a_balanced_step_divides_128_samples_by_speed(slow_ranks, factor, sample
     trial = synthetic.make_trial("allreduce-balanced", factor=factor)
     slowdown = structs.replace(trial.slowdown, ranks=slow_ranks)
     step = form_choice.predict_balanced_step(structs.replace(trial, slowdown=slowdown))
-    assert step == approx(samples / 32)
+    assert step == pytest.approx(samples / 32)
 
 
 @pytest.fixture(scope="module")

@@ -58,8 +58,8 @@ def read(line, rank_nodes="", rank_gpus=""):
         (4, "", [2, 4]),
         (3, "", [2]),
         (8, "", [2, 4, 8]),
-        (4, LARGE, [4]),
-        (3, LARGE, [3]),
+        pytest.param(4, LARGE, [4], marks=pytest.mark.slow),
+        pytest.param(3, LARGE, [3], marks=pytest.mark.slow),
     ],
 )
 def test_every_condition_runs_on_the_largest_size_that_fits(

@@ -1,4 +1,4 @@
-"""The number of ranks that can have a GPU of their own, from both sides of the limit."""
+"""The number of ranks that can have a GPU of their own."""
 
 import math
 from types import SimpleNamespace

@@ -3,7 +3,6 @@
 from math import exp, hypot, log, sqrt
 
 import pytest
-from pytest import approx
 
 from dsgd_bench.analysis.decision.estimate import list_candidates
 from tests.support.runs.known_runs import (
@@ -62,12 +61,12 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
     assert (result["winner"], result["leader"]) == (winner, winner)
     assert (result["rival"], result["baseline"]) == ("sgp", "allreduce")
     assert (result["basis"], result["seeds"]) == ("simulated seeds", 32)
-    assert result["speedup"] == approx(speedup)
-    assert result["interval"] == approx((speedup / margin, speedup * margin))
-    assert verdict.result.factors == approx((gain, cost))
+    assert result["speedup"] == pytest.approx(speedup)
+    assert result["interval"] == pytest.approx((speedup / margin, speedup * margin))
+    assert verdict.result.factors == pytest.approx((gain, cost))
     assert verdict.result.rival_leads == (winner == "sgp")
-    assert record["estimated_throughput_ratio"] == approx(gain)
-    assert record["estimated_sample_ratio"] == approx(cost)
+    assert record["estimated_throughput_ratio"] == pytest.approx(gain)
+    assert record["estimated_sample_ratio"] == pytest.approx(cost)
     assert record["estimated_leader"] == "sgp"
     assert record["estimated_baseline"] == "allreduce"
 
@@ -117,7 +116,7 @@ def test_few_seeds_widen_the_interval_and_only_shared_seeds_count():
     ).result
     error = (1 + 2 / 5 - 2 / 31) * 0.1 / sqrt(5)
     assert result.seeds == 6
-    assert result.interval[1] == approx(2 * exp(2 * error))
+    assert result.interval[1] == pytest.approx(2 * exp(2 * error))
 
 
 def test_five_seeds_give_no_estimate_until_more_are_simulated():
@@ -129,9 +128,9 @@ def test_five_seeds_give_no_estimate_until_more_are_simulated():
 def test_the_seeds_overrule_a_lucky_run():
     lucky = add_seeds(measured_row("sgp", 1.0, 0.8), 1.25, noise=0.3)
     record = single_verdict(lucky, simulated_row("allreduce")).record()
-    assert (record["winner"], record["speedup"]) == ("sgp", approx(1.25))
+    assert (record["winner"], record["speedup"]) == ("sgp", pytest.approx(1.25))
     assert record["result"]["winner"] == "allreduce"
-    assert record["result"]["speedup"] == approx(0.8)
+    assert record["result"]["speedup"] == pytest.approx(0.8)
 
 
 @pytest.mark.parametrize(
@@ -192,7 +191,7 @@ def test_a_clearly_different_pace_before_the_target_replaces_the_mean(
     rival = simulated_row("sgp", fabric="virtual", throughput_error=error)
     rival = change(rival, "target", seconds=exp(pace))
     record = single_verdict(rival, simulated_row("allreduce", 0.5)).record()
-    assert record["estimated_speedup"] == approx(speedup)
+    assert record["estimated_speedup"] == pytest.approx(speedup)
 
 
 @pytest.mark.parametrize(
@@ -228,7 +227,7 @@ def test_a_disturbed_loser_widens_the_interval_toward_a_tie(fast, slow):
     margin = exp(2 * MPI_ERROR)
     low, high = 2 * 0.8 / margin, 2 * margin
     expected = (low, high) if fast == "sgp" else (1 / high, 1 / low)
-    assert single_verdict(*rows).result.interval == approx(expected)
+    assert single_verdict(*rows).result.interval == pytest.approx(expected)
 
 
 @both_directions

@@ -3,7 +3,6 @@
 from math import exp, sqrt
 
 import pytest
-from pytest import approx
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
@@ -65,16 +64,19 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
     assert result["winner"] == (leader if outcome == "win" else None)
     assert (result["rival"], result["baseline"]) == ("sgp", "allreduce")
     assert (result["basis"], result["seeds"]) == ("runs", repeats)
-    assert (result["speedup"], result["is_bound"]) == (approx(gain / cost), False)
-    assert verdict.result.factors == approx((gain, cost))
+    assert (result["speedup"], result["is_bound"]) == (
+        pytest.approx(gain / cost),
+        False,
+    )
+    assert verdict.result.factors == pytest.approx((gain, cost))
 
     # The older fields are the measured winner's.
     power = 1 if leader == "sgp" else -1
     assert record["winner"] == leader
-    assert record["seconds"] == approx(7.5 * min(1, cost / gain))
-    assert record["speedup"] == approx((gain / cost) ** power)
-    assert record["throughput_ratio"] == approx(gain**power)
-    assert record["sample_ratio"] == approx(cost**power)
+    assert record["seconds"] == pytest.approx(7.5 * min(1, cost / gain))
+    assert record["speedup"] == pytest.approx((gain / cost) ** power)
+    assert record["throughput_ratio"] == pytest.approx(gain**power)
+    assert record["sample_ratio"] == pytest.approx(cost**power)
     assert record["speedup_is_significant"] == (outcome == "win")
 
 
@@ -83,8 +85,8 @@ def test_the_interval_of_six_pairs_spans_their_ratios(fast, slow):
     ratios = [1.2 * 1.1**index for index in range(6)]
     result = decide(make_runs(fast, *[1.0] * 6), make_runs(slow, *ratios)).result
     power = 1 if fast == "sgp" else -1
-    assert result.speedup == approx((1.2 * 1.1**2.5) ** power)
-    assert result.interval == approx(sorted([1.2**power, ratios[-1] ** power]))
+    assert result.speedup == pytest.approx((1.2 * 1.1**2.5) ** power)
+    assert result.interval == pytest.approx(sorted([1.2**power, ratios[-1] ** power]))
 
 
 @both_directions
@@ -113,7 +115,7 @@ def test_without_a_target_a_significant_lead_may_be_small():
         make_runs("sgp", *[1.0] * 6, target=None),
         make_runs("allreduce", *[1.05] * 6, target=None),
     ).result
-    assert (result.outcome, result.speedup) == ("win", approx(1.05))
+    assert (result.outcome, result.speedup) == ("win", pytest.approx(1.05))
 
 
 @pytest.mark.parametrize(("errors", "is_close"), [(1.49, True), (1.51, False)])
@@ -155,7 +157,7 @@ def test_a_miss_bounds_the_speedup_by_the_end_of_its_run(fast, slow):
     missed = change(make_runs(slow, None), "quality", curve=((0.0, 2.0), (30.0, 0.6)))
     result = decide(make_runs(fast, 4.0), missed).result
     assert result.is_bound
-    assert result.speedup == approx(30 / 4 if fast == "sgp" else 4 / 30)
+    assert result.speedup == pytest.approx(30 / 4 if fast == "sgp" else 4 / 30)
 
 
 def test_the_best_rival_faces_the_best_all_reduce():
@@ -164,7 +166,7 @@ def test_the_best_rival_faces_the_best_all_reduce():
     assert [row.algorithm for row in verdict.configs] == sorted(times, key=times.get)
     record = verdict.record()
     assert record["rival"] == record["result"]["baseline"] == "allreduce-bucketed"
-    assert (record["speedup"], record["result"]["speedup"]) == approx((3, 3))
+    assert (record["speedup"], record["result"]["speedup"]) == pytest.approx((3, 3))
 
 
 @pytest.mark.parametrize(
@@ -193,7 +195,7 @@ def test_a_row_without_a_known_time_makes_a_result_unreliable(kind, status, doub
     assert list_doubts(verdict) == ([doubt] if doubt else [])
     assert verdict.result.outcome == ("unreliable" if doubt else "ahead")
     lacks_baseline = doubt and kind == "allreduce-bucketed"
-    assert verdict.result.speedup == (None if lacks_baseline else approx(2))
+    assert verdict.result.speedup == (None if lacks_baseline else pytest.approx(2))
     assert verdict.record()["speedup"] == verdict.result.speedup
 
 
@@ -260,14 +262,14 @@ def test_a_confirmation_holds_only_if_the_new_seeds_agree(ratio, winner):
     )
     (confirmation,) = verdict.confirmations
     assert confirmation.has_held == (winner == "sgp")
-    assert confirmation.record()["speedup"] == approx(ratio)
+    assert confirmation.record()["speedup"] == pytest.approx(ratio)
     assert verdict.winner.algorithm == winner
-    assert verdict.result.speedup == approx(ratio)
+    assert verdict.result.speedup == pytest.approx(ratio)
 
 
 def test_the_expected_time_pools_the_run_with_the_seeds_of_a_search():
     """One run needs 8 s at 4 s per epoch, and three other seeds need 32 epochs."""
     (config,) = summarize(measured_row("allreduce", 0.25, 2.0))
-    assert estimate_seconds(config) == approx(8)
+    assert estimate_seconds(config) == pytest.approx(8)
     pooled = estimate_seconds(config, ExpectedSamples(32.0, seeds=3))
-    assert pooled == approx((8 * 128**3) ** (1 / 4))
+    assert pooled == pytest.approx((8 * 128**3) ** (1 / 4))

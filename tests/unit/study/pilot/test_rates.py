@@ -5,7 +5,6 @@ from dataclasses import dataclass
 
 import pytest
 from msgspec import structs
-from pytest import approx
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells.protocols import Search
@@ -66,13 +65,13 @@ def fake_runs(reference, count_epochs):
 )
 def test_a_budget_covers_the_slowest_seed_up_to_twice_the_median(crossings, budget):
     outcome = Outcome(1.0, 0.0, list(map(make_curve, crossings)))
-    assert (outcome.median, outcome.budget) == approx((10, budget))
+    assert (outcome.median, outcome.budget) == pytest.approx((10, budget))
 
 
 def test_a_score_is_the_mean_log_of_the_epochs_plus_half_its_deviation():
     outcome = Outcome(1.0, 0.0, [make_curve(math.exp(x)) for x in (0, 1, 2)])
-    assert outcome.spread == approx(1)
-    assert outcome.score == approx(1 + math.sqrt(2 / 3) / 2)
+    assert outcome.spread == pytest.approx(1)
+    assert outcome.score == pytest.approx(1 + math.sqrt(2 / 3) / 2)
     runs = 19, 21, 40, DIVERGES
     scores = [Outcome(1.0, 0.0, [make_curve(needed)]).score for needed in runs]
     assert scores[0] < scores[1] < scores[2] < scores[3]
@@ -86,7 +85,7 @@ def test_a_rate_keeps_one_step_from_divergence(best, cliff, chosen):
         powers = [round(math.log(lr, 1.4)) for lr in rates]
         return [100 if power > cliff else abs(power - best) for power in powers]
 
-    assert baseline.search_rate(score, 1.0) == approx(1.4**chosen, rel=0.005)
+    assert baseline.search_rate(score, 1.0) == pytest.approx(1.4**chosen, rel=0.005)
 
 
 @pytest.mark.parametrize(("cost", "lr"), [(1.029, 1 / 1.7), (1.032, 1.0)])
@@ -95,9 +94,9 @@ def test_the_lower_rate_is_chosen_if_it_needs_at_most_3_percent_more(
 ):
     runs, tried = fake_runs(reference, lambda lr: 10 * (cost if lr < 1 else lr))
     found = workload_search.run_search(runs, make_search(), reference, grows=False)
-    assert sorted(tried) == approx([1 / 1.7, 1, 1.7], rel=0.005)
-    assert found.lr == approx(lr, rel=0.005)
-    assert found.epochs == approx(10 * cost if lr < 1 else 10)
+    assert sorted(tried) == pytest.approx([1 / 1.7, 1, 1.7], rel=0.005)
+    assert found.lr == pytest.approx(lr, rel=0.005)
+    assert found.epochs == pytest.approx(10 * cost if lr < 1 else 10)
 
 
 @pytest.mark.parametrize(
@@ -114,7 +113,7 @@ def test_the_lower_rate_is_chosen_if_it_needs_at_most_3_percent_more(
 def test_a_miss_doubles_the_budget(reference, kind, needed, grows, budget):
     runs, _ = fake_runs(reference, lambda lr: needed * max(lr, 1 / lr))
     found = workload_search.run_search(runs, make_search(kind), reference, grows=grows)
-    assert (found.lr, found.budget) == approx((1.0, budget))
+    assert (found.lr, found.budget) == pytest.approx((1.0, budget))
     assert found.has_reached_target == (grows or needed < 20)
 
 
@@ -160,7 +159,7 @@ def test_a_check_raises_a_faster_rate_and_halves_one_that_fails(
     found = other_searches.SearchTask(
         runs, make_search("sgp"), reference, highest
     ).run()
-    assert (found.lr, found.budget) == approx((lr, budget))
+    assert (found.lr, found.budget) == pytest.approx((lr, budget))
 
 
 @pytest.mark.parametrize(
@@ -173,8 +172,8 @@ def test_a_check_lowers_all_sizes_but_raises_only_up_to_its_own(factor, rates):
     baselines = [make_search(ranks=4, lr=1.2), make_search(ranks=8, lr=2.0)]
     results = {rivals[3]: make_search("sgp", lr=factor, budget=30)}
     checked = other_searches.apply_checks(rivals + baselines, results)[1:5]
-    assert [search.lr for search in checked] == approx(rates)
-    assert [search.budget for search in checked] == approx([20, 30, 30, 30])
+    assert [search.lr for search in checked] == pytest.approx(rates)
+    assert [search.budget for search in checked] == pytest.approx([20, 30, 30, 30])
 
 
 @pytest.mark.parametrize(("batches", "nearest"), [(7, 4), (9, 16)])
@@ -186,7 +185,7 @@ def test_the_nearest_global_batch_is_that_of_the_smallest_ratio(batches, nearest
 
 def test_matched_rates_are_equal_after_their_momentum():
     rival, baselines = make_search(momentum=0.5), [make_search(lr=0.1, momentum=0.9)]
-    assert derived_searches.match_baseline(rival, baselines) == approx(0.5)
+    assert derived_searches.match_baseline(rival, baselines) == pytest.approx(0.5)
 
 
 class ShippedSearches:
@@ -202,7 +201,9 @@ def test_a_derived_search_keeps_its_shipped_ratios_to_all_reduce(budget, expecte
     own = make_search(lr=0.02, momentum=0.9, epochs=40, budget=100)
     found = derived_searches.derive(shipped, [own], OptimizerSpec(), ShippedSearches())
     assert (found.kind, found.momentum) == ("sgp", 0.5)
-    assert (found.lr, found.epochs, found.budget) == approx((0.005, 60, expected))
+    assert (found.lr, found.epochs, found.budget) == pytest.approx(
+        (0.005, 60, expected)
+    )
 
 
 @pytest.mark.parametrize(("ranks", "lr"), [(2, 0.01), (8, 0.02)])
@@ -210,7 +211,7 @@ def test_adam_scales_down_with_the_root_of_the_batch(ranks, lr):
     shipped = make_search("sgp", ranks, lr=0.1, momentum=0.5)
     adam, own = OptimizerSpec(kind="adamw"), make_search(lr=0.02)
     found = derived_searches.derive(shipped, [own], adam, ShippedSearches())
-    assert (found.lr, found.momentum) == approx((lr, 0))
+    assert (found.lr, found.momentum) == pytest.approx((lr, 0))
 
 
 @pytest.mark.parametrize("batches", [1, 3, 8, 512])

@@ -1,10 +1,9 @@
-"""The pilot's target and its doubts, on loss curves that are straight between points."""
+"""The pilot's target and its doubts, on piecewise linear loss curves."""
 
 import math
 
 import numpy as np
 import pytest
-from pytest import approx
 
 from dsgd_bench.study.pilot import baseline, rules
 from dsgd_bench.study.pilot.rules import LossCurve, NoAnswerError
@@ -81,7 +80,7 @@ def test_a_shared_target_is_neither_early_nor_near_the_final_loss(short, early, 
         return make_curve({0: 11.0, 0.16: early + luck, 0.17: 1.0, 1: 1.0 - 20 * luck})
 
     choice = rules.choose(train, 0.1, has_target=False, has_budget=True)
-    assert choice.target == approx(target)
+    assert choice.target == pytest.approx(target)
 
 
 @pytest.mark.parametrize("worst_seed", [0, 2, rules.DEFAULT_SEED])
@@ -91,7 +90,7 @@ def test_a_target_after_given_steps_suits_the_worst_seed(worst_seed, progress, t
         return make_curve({0: 11.0, 1: 1.0 if seed == worst_seed else -9.0})
 
     options = {"has_target": False, "has_budget": True, "target_at": progress}
-    assert rules.choose(train, 0.1, **options).target == approx(target)
+    assert rules.choose(train, 0.1, **options).target == pytest.approx(target)
 
 
 @pytest.mark.parametrize(
@@ -110,21 +109,20 @@ def test_the_slowest_seed_must_meet_a_written_target_in_half_the_budget(
 
 
 @pytest.mark.parametrize(
-    ("slowest", "final", "error", "target"),
+    ("slowest", "floor", "target"),
     [
-        (4.0, 1.0, 0.0, 5.0),  # the median after 10 intervals
-        (5.5, 1.0, 0.0, 5.5),  # the slowest seed after 13
-        (4.0, 6.0, 0.0, 6.005),  # 0.1 % of the least fall above the worst final loss
-        (4.0, 4.5, 0.4, 5.3065),  # and two standard errors
+        (4.0, 1.0, 5.0),  # the median after 10 intervals
+        (5.5, 1.0, 5.5),  # the slowest seed after 13
+        (4.0, 6.0, 6.01),  # 0.1 % of the least fall above the floor
     ],
 )
 def test_the_target_is_the_median_loss_unless_a_seed_would_miss_it(
-    slowest, final, error, target
+    slowest, floor, target
 ):
     epochs = [0, 18, 20, 22, 24, 26, 28, 48]
     curves = [
-        Curve(epochs, [11, 9, 4.5, 3, 3, 3.0, 2, 0.5], error=error),
-        Curve(epochs, [11, 9, 5.0, 4, 4, 3.5, 2, 0.5], error=error),
-        Curve(epochs, [11, 9, 8.0, 7, 7, slowest, 2, final], error=error),
+        Curve(epochs, [11, 9, 4.5, 3, 3, 3.0, 2, -9]),
+        Curve(epochs, [11, 9, 5.0, 4, 4, 3.5, 2, -9]),
+        Curve(epochs, [11, 9, 8.0, 7, 7, slowest, 2, 1]),
     ]
-    assert baseline.choose_target(curves, interval=2.0) == approx(target, abs=1e-4)
+    assert baseline.choose_target(curves, 2.0, floor) == pytest.approx(target)

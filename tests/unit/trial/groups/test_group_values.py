@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from pytest import approx
 
 from dsgd_bench.config.groups import group_size
 from dsgd_bench.spec.trial import ProblemSpec
@@ -77,9 +76,9 @@ def test_a_straggler_slows_only_its_own_group(worker, factor):
     (trial,) = grouped_study(STRAGGLER | {"compute.accumulation": 4}).trials
     group = SlowestMember(trial, worker)
     work = group.seconds(0)
-    assert group.factor(0) == approx(factor)
-    assert group.mean_factor(0, 0.0, work) == approx(factor)
-    assert group.factor_before_last(0, 0.0, work) == approx(factor * 3 / 4)
+    assert group.factor(0) == pytest.approx(factor)
+    assert group.mean_factor(0, 0.0, work) == pytest.approx(factor)
+    assert group.factor_before_last(0, 0.0, work) == pytest.approx(factor * 3 / 4)
 
 
 @pytest.mark.parametrize(
@@ -96,8 +95,8 @@ def test_a_group_waits_for_the_slower_of_its_straggler_and_its_other_rank(
     group = SlowestMember(trial, 1)
     work = group.seconds(0)
     assert work == max(own, other)
-    assert work * group.factor(0) == approx(slowed)
-    assert work * group.mean_factor(0, 0.0, work) == approx(slowed)
+    assert work * group.factor(0) == pytest.approx(slowed)
+    assert work * group.mean_factor(0, 0.0, work) == pytest.approx(slowed)
 
 
 @pytest.mark.parametrize(("size", "depth"), [(3, 2), (4, 2), (5, 3)])
