@@ -23,10 +23,14 @@ class PluginSource(Struct, frozen=True, forbid_unknown_fields=True, omit_default
         SHA-256 hash of each other user module that it imports, by name. None in trials
         from versions that did not record them.
     siblings : dict of str to str
-        The source of those that are beside its file, by their path from there.
+        The source of these modules, by their path from the folder of the plug-in's
+        file. The paths are absolute if the plug-in is a module.
+    paths : dict of str to str
+        The key in `siblings` of each module whose name does not follow from its path.
     """
 
     place: str
     text: str
     imports: dict[str, str] | None = None
     siblings: dict[str, str] = {}
+    paths: dict[str, str] = {}

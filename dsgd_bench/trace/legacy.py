@@ -25,6 +25,7 @@ current meaning. The older schemas differ as follows:
     13 no `spacing`; `resolution` omits returns above the target
     14 no `cell` in the trial, so reports derive the names of conditions and algorithms
     15 no `cell.is_per_node`; every group size is a written one
+    16 no fingerprint of the samples, and no modules besides those of import statements
 
 Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 `mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.
