@@ -96,6 +96,29 @@ def test_identical_workers_are_evaluated_at_common_step() -> None:
         assert not result.distance_squared.any()
 
 
+@pytest.mark.parametrize("ranks", [1, 2, 3])
+def test_identical_replicas_are_not_sent(ranks: int) -> None:
+    def work(fabric: Fabric):
+        scope = EvaluationSettings(MeasureSpec(), identical=True)
+        with mock.patch.object(fabric, "average", side_effect=AssertionError):
+            return by_squared_norm(fabric, np.arange(5)[:, None], range(5), scope)
+
+    for result in World(ranks).run(work):
+        assert result.loss_of_mean.tolist() == [0.0, 1.0, 4.0, 9.0, 16.0]
+        assert not result.distance_squared.any()
+
+
+def test_replicas_that_should_be_identical_show_their_distance() -> None:
+    def work(fabric: Fabric):
+        models = [[0.0], [1.0 + 2 * fabric.rank], [5.0]]
+        scope = EvaluationSettings(MeasureSpec(), identical=True)
+        return by_squared_norm(fabric, models, [0.0, 1.0, 2.0], scope)
+
+    for result in World(2).run(work):
+        assert result.loss_of_mean.tolist() == [0.0, 4.0, 25.0]
+        assert result.distance_squared.tolist() == [0.0, 1.0, 0.0]
+
+
 def test_snapshot_times_increase_despite_clock_differences() -> None:
     """Rank 0 started its clock later, by more than a step."""
 

@@ -17,6 +17,7 @@ from dsgd_bench.trial.scoring import snapshot_budget
 from dsgd_bench.trial.scoring.snapshot_budget import (
     RankMemory,
     agree_on_budget,
+    count_possible_snapshots,
     memory_demand,
 )
 from tests.support.studies.trials import quadratic_trial
@@ -47,6 +48,23 @@ def test_keeps_all_snapshots_that_fit_or_else_a_modest_number(available_gib, kep
 def test_short_trial_needs_only_one_snapshot_per_step():
     budget = budget_for(large_trial(steps=5), 11)
     assert (budget.kept, budget.limited) == (6, False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "budget", "expected"),
+    [
+        ("allreduce", BudgetSpec(steps=5), 6),
+        ("allreduce", BudgetSpec(samples=61), 7),  # 12 samples in a step
+        ("allreduce", BudgetSpec(samples_per_rank=20), 6),
+        ("allreduce", BudgetSpec(epochs=0.5, steps=9), 6),
+        ("allreduce", BudgetSpec(seconds=1.0), None),
+        ("adpsgd", BudgetSpec(samples=60), 19),  # one worker may take all steps
+    ],
+)
+def test_budget_bounds_the_snapshots_that_are_touched(kind, budget, expected):
+    problem = ProblemSpec("quadratic", batch=4)
+    trial = quadratic_trial(kind, ranks=3, problem=problem, budget=budget)
+    assert count_possible_snapshots(trial, epoch=120) == expected
 
 
 def test_explicit_budget_ignores_available_memory():
