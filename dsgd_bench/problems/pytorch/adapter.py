@@ -43,7 +43,6 @@ from dsgd_bench.problems.base import (
 )
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
-from dsgd_bench.problems.pytorch.arguments import find_workload
 from dsgd_bench.problems.pytorch.backend_flags import configure_flags
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
 from dsgd_bench.problems.pytorch.classification import (
@@ -55,7 +54,6 @@ from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import (
     build_module,
     claim_parameters,
-    find_factory,
     seed_python_and_numpy,
 )
 from dsgd_bench.problems.pytorch.marked_parameters import tolerates_markers
@@ -163,8 +161,6 @@ class TorchProblem(ProblemExtras):
         self._usage = usage = usage or Usage()
         on_host = device.kind == "cpu"
         self._precision = usage.host_precision if on_host else device.precision
-        find_function = find_workload if data is None else find_factory
-        find_function(module)  # imports the user's file
         configure_flags(self._precision, module)
         self._placement = ModulePlacement(
             self._context, _torch_dtype(dtype), autocast_dtype(self._precision)

@@ -59,11 +59,15 @@ def load_recording_flags(name: str) -> Any:
 
 
 def configure_flags(precision: str, name: str) -> None:
-    """Set the flags for ``compute.precision`` and for the user's function `name`."""
+    """Set the flags for ``compute.precision`` and for any user's function `name`."""
+    overrides = {}
+    if digest := _find_digest(name):
+        load_recording_flags(name)
+        overrides = _overrides[digest]
     flags = BackendFlags(_find_script_matmul())
     if precision == "tf32":
         flags = BackendFlags(flags.matmul or "high", cudnn_tf32=True)
-    _write_flags(replace(flags, **_overrides.get(_find_digest(name), {})))
+    _write_flags(replace(flags, **overrides))
 
 
 def allow_tf32(allowed: bool) -> None:
@@ -74,6 +78,7 @@ def allow_tf32(allowed: bool) -> None:
 
 
 def _find_digest(name: str) -> str:
+    """Return the hash of the file that a name refers to; empty for a built-in name."""
     pinned = loader.pin(name) if ":" in name else name
     return pinned.partition("@")[2]
 
