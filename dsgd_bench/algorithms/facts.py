@@ -487,6 +487,12 @@ class Facts:
         return "synchronous" in self.traits
 
     @property
+    def is_all_reduce(self) -> bool:
+        """Whether the algorithm is a form of AllReduce-SGD."""
+        is_exact = self.traits >= {"identical", "mean-preserving"}
+        return self.traffic == "all-reduce" and is_exact
+
+    @property
     def end_together(self) -> bool:
         """Whether all workers stop after the same step, which is the default."""
         return "asynchronous" not in self.traits

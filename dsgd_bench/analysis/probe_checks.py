@@ -38,7 +38,8 @@ STALL_FACTOR = 2.0
 class Timing(NamedTuple):
     """A probe's mean seconds per step, gradient and update, and of one all-reduce.
 
-    `group` is the part of a step that the transfers within a worker take.
+    `group` is the part of a step that the transfers within a worker take, and
+    `epoch_samples` the size of the training set.
     """
 
     step: float
@@ -46,6 +47,7 @@ class Timing(NamedTuple):
     update: float
     all_reduce: float | None
     group: float = 0.0
+    epoch_samples: float = 1.0
 
 
 class Probe(NamedTuple):
@@ -96,7 +98,8 @@ def read_probe(folder: TrialFolder) -> Probe:
     )
     is_grouped = trace.trial.ranks_per_worker > 1
     group = float(np.nanmean(transfers[kept])) if is_grouped else 0.0
-    timing = Timing(step, gradient, update, run.target.all_reduce, group)
+    all_reduce = run.target.all_reduce
+    timing = Timing(step, gradient, update, all_reduce, group, trace.epoch_samples)
     return Probe(run, timing, bool(has_stalled))
 
 

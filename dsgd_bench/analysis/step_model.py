@@ -23,9 +23,6 @@ from dsgd_bench.spec.trial import FORWARD_FRACTION, SlowdownSpec
 
 Floats = NDArray[np.float64]
 
-MODELED_SLOWDOWNS = ("none", "constant", "transient", "heavy-tailed")
-"""The kinds whose factors do not depend on the time."""
-
 QUANTILES, SAMPLED_STEPS = 2**15, 64
 """Values that represent a distribution, and consecutive steps drawn from it."""
 

@@ -55,6 +55,10 @@ def planned_label(trial: Trial) -> str:
     if not (choice and trial.is_open and choice.needs_probes):
         return algorithm_label(trial)
     first = algorithm_label(trial.with_form(choice.options[0], choice.widths[0]))
+    if choice.role and len(choice.accumulations) == 1:
+        return first
+    if choice.place > 1:
+        return f"{first}, form number {choice.place + 1}"
     return f"{first}, {'second-best' if choice.place else 'best'} form"
 
 

@@ -26,6 +26,9 @@ from dsgd_bench.spec.trial import SlowdownSpec
 MAX_TAIL_FACTOR = 1000.0
 """Cap on heavy-tailed factors, so that one rare draw cannot use up the time budget."""
 
+MODELED_SLOWDOWNS = ("none", "constant", "transient", "heavy-tailed")
+"""The kinds whose factors do not depend on the time, so that a step can be modeled."""
+
 QUANTILES = 10_000
 """Number of quadrature points for expectations that have no closed form."""
 

@@ -45,6 +45,12 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         The conditions in which an algorithm also runs as it is written, although a form
         replaces it: ``none``, those of the ``slowdowns``, or ``all``. An override that
         lists several values of ``algorithm.kind`` sets it. Probes ignore it.
+    contenders : bool
+        Whether only the forms train that probes predict to be within 1.15 of the best
+        all-reduce, or of the best rival. A workload's contenders get a search of their
+        learning rate. It implies `probe`.
+    always : tuple of str
+        The algorithms that `contenders` never omits. ``--add`` lists its own.
     """
 
     accumulation: Annotated[
@@ -55,6 +61,8 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     probe: bool = False
     large_problem: bool = False
     plain: Literal["none", "slowdowns", "all"] = "none"
+    contenders: bool = False
+    always: tuple[str, ...] = ()
 
 
 class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):

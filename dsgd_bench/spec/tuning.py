@@ -140,6 +140,8 @@ class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
         ``measure.sample``.
     families : dict
         ``optimizer.family`` by ``optimizer.kind``.
+    target_steps : int
+        All-reduce's planned steps to the target; 0 if they are unknown.
     """
 
     target_loss: FiniteFloat | None = None
@@ -147,6 +149,7 @@ class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
     samples: LargePositiveInt | None = None
     sample: SampleSize | None = None
     families: dict[str, Family] = {}
+    target_steps: NonNegativeInt = 0
 
 
 class LrPoint(Struct, frozen=True, array_like=True):

@@ -3,7 +3,10 @@
 A form costs its step time, under the trial's slowdown, times its steps in the searches.
 The smallest accumulation is probed in each width, and gives the step times of the
 others. The cheapest form is then probed itself, until it is one that was measured.
-`node_choice` then compares a row's flat and grouped form.
+`node_choice` then omits the forms that lose to other rows or group sizes.
+
+With ``forms.contenders``, the remaining forms get their `contender_searches`. Each
+trial's form and prediction are stored in its folder at once, and then stand.
 
 The probes' traces stay in the results folder, so that later jobs and repeats arrive at
 the same choice, unless `study.reuse.stored_probes` rejects them.
@@ -12,7 +15,7 @@ the same choice, unless `study.reuse.stored_probes` rejects them.
 import math
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property, partial
 from itertools import product
 from pathlib import Path
@@ -23,6 +26,9 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import form_choice, open_forms
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.omission_reason import OmissionReason
+from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
+from dsgd_bench.spec.contenders import Prediction
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -30,10 +36,11 @@ from dsgd_bench.spec.trial import FormChoice, SlowdownSpec, Study, Trial
 from dsgd_bench.study import lock, node_choice
 from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.trace import checkpoint, trials
-from dsgd_bench.trace.trials import PROBES, TrialLocator
+from dsgd_bench.trace.trials import PROBES, SEARCHES, TrialLocator
 
 if TYPE_CHECKING:  # only one rank needs the analysis
     from dsgd_bench.analysis.probe_checks import Timing
+    from dsgd_bench.study.contender_searches import ContenderSearches
     from dsgd_bench.study.reuse.stored_probes import StoredProbes
 
 LONG_SECONDS = 120
@@ -45,18 +52,22 @@ Timings = dict[tuple[int, str], "Timing | None"]
 """The probes by accumulation and width, with None for one that does not fit."""
 
 
-def choose_forms(
+def choose_forms(  # noqa: PLR0913 (the last three depend on the caller's state)
     study: Study,
     machine: Machine,
     results: Path,
     run: Callable[[Study, Path], StudyOutcome],
     broadcast: Callable[[Callable[[], Any]], Any] = lambda decide: decide(),
     rank_nodes: Sequence[str] = (),
+    *,
+    failed_ids: Collection[str] = (),
 ) -> tuple[Study, dict[str, str]]:
-    """Choose the forms of a study's open trials, after any probes that are due.
+    """Choose the forms of a study's open trials, after any probes and searches.
 
     `run` runs a study in a results folder. Inside an MPI job, `broadcast` calls its
     argument on one rank and shares the result, and `rank_nodes` has each rank's node.
+    A call after the trials have run adds those of the `contender_rounds`; `failed_ids`
+    names the trials that have failed.
 
     Returns
     -------
@@ -69,13 +80,13 @@ def choose_forms(
     if not any(trial.is_open for trial in study.trials):
         return study, {}
     folder = results / study.name
-    choices = _Choices(study.trials, folder, machine, rank_nodes)
+    choices = _Choices(study.trials, folder, machine, rank_nodes, failed_ids)
     failed: list[tuple[Trial, str]] = []
     while True:
         chosen, due, failures = broadcast(partial(choices.review, failed))
-        if not due:
+        if not due.trials:
             break
-        outcome = run(Study(PROBES, study.path, due), folder)
+        outcome = run(structs.replace(due, path=study.path), folder)
         failed = outcome.failed
         if outcome.stopped:
             break
@@ -101,7 +112,9 @@ class _Choices:
         folder: Path,
         machine: Machine,
         rank_nodes: Sequence[str],
+        failed_ids: Collection[str],
     ) -> None:
+        self._failed_ids = failed_ids
         self._planned, self._places = planned, TrialLocator(folder)
         self._machine, self._rank_nodes = machine, rank_nodes
         self._failures: dict[str, str] = {}
@@ -119,34 +132,63 @@ class _Choices:
         folder = self._places.study_folder / PROBES
         return StoredProbes(folder, self._machine, self._rank_nodes)
 
+    @cached_property
+    def _searches(self) -> "ContenderSearches":
+        from dsgd_bench.study.contender_searches import ContenderSearches
+
+        is_in_job = bool(self._rank_nodes)
+        return ContenderSearches(self._places.study_folder, is_in_job=is_in_job)
+
     def review(
         self, failed: Sequence[tuple[Trial, str]]
-    ) -> tuple[tuple[Trial, ...], tuple[Trial, ...], dict[str, str]]:
-        """Return the trials, the probes to run, and the failures, after a round."""
+    ) -> tuple[tuple[Trial, ...], Study, dict[str, str]]:
+        """Return the trials, the probes or searches to run, and the failures so far."""
         self._probes.record_round(failed)
         self._failures = {}
-        chosen = tuple(map(self._choose, self._planned))
-        due = tuple(self._probes.due.values())
-        return chosen if due else self._omit_losers(chosen), due, self._failures
+        chosen = list(map(self._choose, self._planned))
+        name, due = PROBES, self._probes.due
+        if due:  # a contender is known only when all probes have ended
+            chosen = [x.with_open_form() if x.contends else x for x in chosen]
+        else:
+            chosen = self._omit_losers(chosen)
+        if not due and any(x.choice and x.choice.search_seeds for x in chosen):
+            self._searches.record_round(failed)
+            chosen = self._searches.apply(chosen)
+            name, due = SEARCHES, self._searches.due
+        return tuple(chosen), Study(name, Path(), tuple(due.values())), self._failures
 
-    def _omit_losers(self, chosen: Sequence[Trial]) -> tuple[Trial, ...]:
+    def _omit_losers(self, chosen: Sequence[Trial]) -> list[Trial]:
         """Return the trials that train, and record the omission of the others."""
-        is_compared = any(trial.cell.is_per_node for trial in chosen)
-        costs = {}
-        for index, trial in enumerate(chosen):
-            if is_compared and (cost := self._predict_time(trial)) is not None:
-                costs[index] = trial, cost
-        losers, kept = node_choice.find_losers(costs), []
+        losers, kept = self._find_losers(chosen), []
         for index, trial in enumerate(chosen):
             folder = self._places.of(trial)
+            job = Job(self._places.study_folder.name, trial, self._machine)
             if index in losers and not self._find_stored_form(trial):
-                job = Job(self._places.study_folder.name, trial, self._machine)
-                node_choice.omit(job, folder, losers[index])
+                node_choice.store(job, folder, losers[index])
                 continue
             if trial.choice:  # it may have lost to a form that this study lacks
                 folder.omitted.unlink(missing_ok=True)
+            if trial.contends and not (trial.is_open or self._find_decision(trial)):
+                node_choice.store(job, folder, None)
             kept.append(trial)
-        return tuple(kept)
+        return kept
+
+    def _find_losers(self, chosen: Sequence[Trial]) -> dict[int, OmissionReason]:
+        is_compared = any(trial.cell.is_per_node for trial in chosen)
+        costs = {}
+        for index, trial in enumerate(chosen):
+            if trial.choice and trial.contends and not trial.is_open:
+                prediction = trial.choice.prediction
+                costs[index] = trial, (prediction and prediction.seconds) or math.inf
+            elif is_compared and (cost := self._predict_time(trial)) is not None:
+                costs[index] = trial, cost
+        losers = node_choice.find_losers(costs)
+        if losers and any(trial.contends for trial in chosen):
+            from dsgd_bench.study.contender_rounds import find_challengers
+
+            for key in find_challengers(costs, losers, self._places, self._failed_ids):
+                del losers[key]
+        return losers
 
     def _predict_time(self, trial: Trial) -> float | None:
         """Return a multiple of a chosen form's time to target; None without a probe."""
@@ -165,24 +207,46 @@ class _Choices:
         choice = trial.choice
         if choice is None or choice.is_made:
             return trial
-        if stored := self._find_stored_form(trial):
-            return trial.with_form(*stored.form)
+        if stored := self._find_decision(trial):
+            chosen = trial.with_form(*stored.form)
+            if trial.contends:
+                chosen = structs.replace(chosen, choice=stored.choice)
+            return chosen
         timings = self._time_forms(trial, choice) if choice.needs_probes else {}
         if timings is None:
             return trial
         # Earlier probes may have given another trial of the row this one's place.
         ranking, place = rank_forms(trial, choice, timings), choice.place
         for other in open_forms.list_other_places(trial):
-            if other.choice and (stored := self._find_stored_form(other)):
+            if other.choice and (stored := self._find_decision(other)):
                 count = stored.compute.accumulation
                 ranking = [x for x in ranking if x.compute.accumulation != count]
                 place -= other.choice.place < choice.place
-        return ranking[place]
+        form = ranking[place]
+        return _with_prediction(form, timings) if trial.contends else form
+
+    def _find_decision(self, trial: Trial) -> Trial | None:
+        """Return a repeat whose form stands; a contender's does before it starts."""
+        started = self._find_stored_form(trial)
+        if started or not trial.contends:
+            return started
+        for repeat in self._list_repeats(trial):
+            stored = trials.read_trial(self._places.of(repeat))
+            if stored and stored.choice and not stored.is_open:
+                search = stored.choice.search
+                if search and not search.epochs:  # a failed search is tried again
+                    choice = structs.replace(stored.choice, search=None)
+                    return structs.replace(stored, choice=choice)
+                return stored
+        return None
+
+    def _list_repeats(self, trial: Trial) -> list[Trial]:
+        first = open_forms.find_first_repeat(trial)
+        return [trial, first, *self._repeats.get(trial_id(first), ())]
 
     def _find_stored_form(self, trial: Trial) -> Trial | None:
         """Return a repeat that is finished, running or resumable: its form stands."""
-        first = open_forms.find_first_repeat(trial)
-        for repeat in (trial, first, *self._repeats.get(trial_id(first), ())):
+        for repeat in self._list_repeats(trial):
             folder = self._places.of(repeat)
             is_under_way = lock.is_leased(folder.path) or checkpoint.find(folder.path)
             stored = (folder.ready.exists() or is_under_way) and trials.read_trial(
@@ -225,8 +289,7 @@ def rank_forms(trial: Trial, choice: FormChoice, timings: Timings) -> list[Trial
     costs = []
     for count in choice.accumulations:
         for width in choice.widths:
-            probed = [other for other, own_width in timings if own_width == width]
-            nearest = max((other for other in probed if other <= count), default=0)
+            nearest = _find_nearest(timings, count, width)
             timing = timings.get((nearest, width))
             all_reduce = timing.all_reduce if timing else None
             option = open_forms.find_option(trial, count, width, all_reduce)
@@ -241,6 +304,28 @@ def rank_forms(trial: Trial, choice: FormChoice, timings: Timings) -> list[Trial
     for _, form in sorted(costs, key=lambda pair: pair[0]):
         best.setdefault(form.compute.accumulation, form)
     return list(best.values())
+
+
+def _find_nearest(timings: Timings, count: int, width: str) -> int:
+    """Return the largest probed accumulation up to `count`; 0 if there is none."""
+    probed = [other for other, own_width in timings if own_width == width]
+    return max((other for other in probed if other <= count), default=0)
+
+
+def _with_prediction(form: Trial, timings: Timings) -> Trial:
+    """Return a chosen form with its `Prediction`, if its probes allow one."""
+    count, width = form.compute.accumulation, form.form[1]
+    nearest = _find_nearest(timings, count, width)
+    timing = timings.get((nearest, width))
+    if not (timing and form.choice and open_forms.has_predictable_steps(form)):
+        return form
+    facts = ALGORITHMS[form.algorithm.kind]
+    workers = form.ranks - facts.servers(form.algorithm.settings, form.ranks)
+    throughput = workers * form.mean_step_batch / _predict_step(form, timing, nearest)
+    epochs = open_forms.find_option(form, count, width, timing.all_reduce).samples
+    seconds = epochs and epochs * timing.epoch_samples / throughput
+    choice = structs.replace(form.choice, prediction=Prediction(throughput, seconds))
+    return structs.replace(form, choice=choice)
 
 
 def _predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
@@ -263,6 +348,6 @@ def _predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
         ranks_per_worker=form.ranks_per_worker,
         group=timing.group,
     ).fit(SlowdownSpec(), probed_count, timing.step)
-    is_modeled = form.slowdown.kind in step_model.MODELED_SLOWDOWNS
+    is_modeled = form.slowdown.kind in MODELED_SLOWDOWNS
     slowdown = form.slowdown if is_modeled else SlowdownSpec()
     return step_model.time_step(model, slowdown, count)

@@ -104,9 +104,16 @@ def run_study_in_mpi_job(
             return fabric.gather(None if fabric.rank else decide())[0]
 
     rank_nodes = fabric.nodes()
-    study, probe_failures = form_probes.choose_forms(
-        study, machine, results, run_probes, broadcast, rank_nodes
+    choose = partial(
+        form_probes.choose_forms,
+        study,
+        machine,
+        results,
+        run_probes,
+        broadcast,
+        rank_nodes,
     )
+    study, probe_failures = choose()
     is_benchmark = any(trial.benchmark for trial in study.trials)
     keeps_failures = is_benchmark and not policy.retries
     outcome = runner.begin_study(study, results, machine, keeps_failures=keeps_failures)
@@ -119,13 +126,22 @@ def run_study_in_mpi_job(
         requirements.warn_of_outdated_packages()
         requirements.check_cupy(study.trials, outcome.is_settled)
     training = SharedTraining(study.trials, outcome.places)
-    with (
-        rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog,
-        job_cache.keep_setup(fabric),
-    ):
-        _JobRun(
-            fabric, study, outcome, training, watchdog, display, policy, keeps_failures
-        ).process_all()
+    while study.trials:
+        with (
+            rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog,
+            job_cache.keep_setup(fabric),
+        ):
+            _JobRun(
+                fabric,
+                study,
+                outcome,
+                training,
+                watchdog,
+                display,
+                policy,
+                keeps_failures,
+            ).process_all()
+        study = runner.add_contenders(study, outcome, choose)
     return outcome
 
 

@@ -8,7 +8,7 @@ from typing import Literal
 from msgspec import structs
 
 from dsgd_bench.config import read_study, shipped, sweep
-from dsgd_bench.config.cells import problem_parts, requests, throttle
+from dsgd_bench.config.cells import forms, problem_parts, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -55,7 +55,8 @@ def prepare_study(
     """Return a study with its sizes, device, pilot's choices, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
-    `fits_gpus`, so are a shipped sweep's default sizes at which ranks would share GPUs.
+    `fits_gpus`, so are a shipped sweep's default sizes at which ranks would share GPUs,
+    and under ``forms.contenders`` all but the largest of them.
     Inside an MPI job, this is collective.
 
     Raises
@@ -76,6 +77,8 @@ def prepare_study(
             study = _fit_to_gpus(study, site, machine)
         if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
             study = allocation.fit_groups(study, machine)
+    if fits_gpus:
+        study = _keep_contenders_size(study)
     if (fitted := message_fit.fit_to_model(study)) is not study:
         study = fitted
         _announce(message_fit.describe_change(study))
@@ -142,6 +145,16 @@ def _fit_to_gpus(study: Study, site: Site, machine: Machine) -> Study:
         return study
     _announce(reason)
     return _with_sizes(study, "rank", sizes)
+
+
+def _keep_contenders_size(study: Study) -> Study:
+    """Return a study of contenders at its largest size, unless the user wrote sizes."""
+    options = forms.read_options(study.tables)
+    is_default = shipped.is_shipped_study(study.path) and not study.has_named_sizes
+    if not (options and options.contenders and is_default):
+        return study
+    sizes = {trial.mpi_ranks for trial in study.trials}
+    return _with_sizes(study, "rank", [max(sizes)]) if len(sizes) > 1 else study
 
 
 def _with_sizes(study: Study, unit: str, sizes: Sequence[int]) -> Study:

@@ -7,7 +7,8 @@
 3. Execute it, with the machine's launcher (`trial_launch`) or in the simulator.
 4. Record its result in the `StudyOutcome`.
 
-A benchmark then repeats these steps for each round of confirming trials (`rounds`).
+A benchmark then repeats these steps for each round of confirming trials (`rounds`), and
+``forms.contenders`` for each of the `contender_rounds`.
 If this process is itself a rank of an MPI job, `inside_job` takes the same steps on the
 ranks of that job.
 """
@@ -133,19 +134,36 @@ def run_study(
     TraceError
         If the results folder cannot be written.
     """
-    study, probe_failures = form_probes.choose_forms(
+    choose = partial(
+        form_probes.choose_forms,
         study,
         machine,
         results,
         lambda probes, folder: run_study(probes, machine, folder, display, execute),
     )
+    study, probe_failures = choose()
     outcome = begin_study(study, results, machine)
     outcome.probe_failures = probe_failures
     outcome.has_helpers = helpers is not None
     outcome.countdown.processes += helpers.limit if helpers else 0
+    while study.trials:
+        _run_trials(study, outcome, display, execute, helpers)
+        study = add_contenders(study, outcome, choose)
+    return outcome
+
+
+def _run_trials(
+    study: Study,
+    outcome: StudyOutcome,
+    display: StudyDisplay,
+    execute: TrialExecutor | None,
+    helpers: "HelperPool | None",
+) -> None:
+    """Run trials whose forms are chosen, and the confirmations of a benchmark."""
+    machine = outcome.machine
     jobs, launcher = build_jobs(study, machine), RankLauncher()
     if execute is None:
-        saved_models.set_aside_unsaved(study, results)
+        saved_models.set_aside_unsaved(study, outcome.folder.parent)
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
         jobs = requirements.order_to_fail_early(series.order_in_series(jobs))
@@ -166,7 +184,6 @@ def run_study(
             else:
                 _share_round(jobs, outcome, process, helpers)
             jobs = add_confirmations(study, outcome)
-    return outcome
 
 
 def join_study(
@@ -266,6 +283,26 @@ def add_confirmations(study: Study, outcome: StudyOutcome) -> list[Job]:
     jobs = build_jobs(structs.replace(study, trials=tuple(added)), outcome.machine)
     # A round may lack the study's largest size, which alone has all hosts.
     return [structs.replace(job, largest=False) for job in jobs]
+
+
+def add_contenders(
+    study: Study,
+    outcome: StudyOutcome,
+    choose: Callable[..., tuple[Study, dict[str, str]]],
+) -> Study:
+    """Add the trials of the next of the `contender_rounds` to `outcome`; return them.
+
+    `choose` is `form_probes.choose_forms` for the whole study.
+    """
+    added: tuple[Trial, ...] = ()
+    if any(trial.contends for trial in study.trials) and not (
+        outcome.stopped or outcome.probe_failures
+    ):
+        chosen, _ = choose(failed_ids={trial_id(x) for x, _ in outcome.failed})
+        known = set(map(trial_id, outcome.planned))
+        added = tuple(x for x in chosen.trials if trial_id(x) not in known)
+        outcome.planned = (*outcome.planned, *added)
+    return structs.replace(study, trials=added)
 
 
 def _warn_of_second_command(folder: Path) -> None:

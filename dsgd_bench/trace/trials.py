@@ -42,6 +42,11 @@ PROBES = "_probes"
 PILOT_RUNS = "_pilot"
 """Subfolder of a study for the runs of its pilot; read only if it is named."""
 
+SEARCHES = "_searches"
+"""Subfolder of a study for the contenders' searches; read only if it is named."""
+
+SKIPPED_FOLDERS = (SUPERSEDED, PROBES, PILOT_RUNS, SEARCHES)
+
 
 class TrialLocator:
     """Lookup of the trial folders of one study, including those of earlier versions.
@@ -183,7 +188,7 @@ def find(folder: Path) -> list[TrialFolder]:
             trial_paths.append(current)
         for entry in entries if depth else ():
             path = current / entry.name
-            if entry.name in (SUPERSEDED, PROBES, PILOT_RUNS) or not path.is_dir():
+            if entry.name in SKIPPED_FOLDERS or not path.is_dir():
                 continue
             if path.is_symlink():
                 linked.append((path, SYMLINK_DEPTH if depth < 0 else depth - 1))

@@ -88,7 +88,7 @@ def read_options(tables: Table) -> FormsSpec | None:
     if isinstance(table, dict) and isinstance(table.get("accumulation"), int):
         table = table | {"accumulation": [table["accumulation"]]}
     options: FormsSpec = schema.read_value(table, FormsSpec, FORMS)
-    return options
+    return structs.replace(options, probe=True) if options.contenders else options
 
 
 def is_large(trial: Trial, options: FormsSpec) -> bool:

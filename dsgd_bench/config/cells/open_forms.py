@@ -2,6 +2,9 @@
 
 With ``forms.probe``, one such trial stands for all forms of a row with large messages.
 Its id does not depend on the choice, so jobs and repeats are planned before any probe.
+
+With ``forms.contenders``, every row is open, and has a trial for each accumulation that
+could contend. The id then does not depend on the searched learning rate either.
 """
 
 import math
@@ -12,6 +15,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
+from dsgd_bench.config import tuned
 from dsgd_bench.config.cells import (
     form_choice,
     forms,
@@ -22,11 +26,15 @@ from dsgd_bench.config.cells import (
 )
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns.facts import slowdown_facts
+from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.communication import FULL_PRECISION
+from dsgd_bench.spec.contenders import Role
 from dsgd_bench.spec.failures import FailuresSpec
-from dsgd_bench.spec.forms import DROP_STRAGGLERS, PROBE_STEPS
+from dsgd_bench.spec.forms import DROP_STRAGGLERS, PROBE_STEPS, FormsSpec
 from dsgd_bench.spec.trial import (
     BudgetSpec,
     FormChoice,
@@ -34,6 +42,7 @@ from dsgd_bench.spec.trial import (
     MeasureSpec,
     OptimizerSpec,
     ScheduleSpec,
+    ShardsSpec,
     SlowdownSpec,
     SlowLinksSpec,
     Study,
@@ -45,18 +54,25 @@ PROBE_LR = 1e-4
 TRAINED_UNDER_DELAYS = 2
 """Accumulations that all-reduce trains under random delays, where probes mislead."""
 
+SHORT_TARGET_STEPS, SHORT_TARGET_SEEDS = 1000, 3
+"""The search for a target below these steps is cheap and noisy, and has these seeds."""
+
 
 def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Replace each row's forms by open trials; without probes, add one in float32."""
     options = forms.read_options(tables)
     if not (options and (options.probe or protocols.takes_additions(tables))):
         return list(trials)
+    if options.contenders:
+        _check_contenders(trials, tables, options)
     is_written = not forms.choose_accumulations(tables)
+    piloted = resolve.read_searches(tables)
     rows: dict[object, list[Trial]] = defaultdict(list)
     folded = []
     for trial in trials:
         is_added = trial.cell.addition == "form"  # beside a trial in float32
         is_open = options.probe if is_added else forms.is_large(trial, options)
+        is_open |= bool(_find_role(trial, options, piloted))
         has_forms = trial.ranks > 1 and not ALGORITHMS[trial.algorithm.kind].control
         has_forms &= trial.cell.addition != "plain" and "search" not in tables
         if is_open and has_forms:
@@ -69,9 +85,15 @@ def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
         widths = _list_widths(row[0], tables)
         if row[0].cell.addition == "form":
             widths = widths[-1:]
-        if options.probe and len(row) * len(widths) > 1:
-            choice = FormChoice(_list_options(row, tables), widths)
-            for place in range(min(len(row), _count_places(row[0]))):
+        role = _find_role(row[0], options, piloted)
+        if role or (options.probe and len(row) * len(widths) > 1):
+            choice = FormChoice(
+                _list_options(row, tables),
+                widths,
+                role=role,
+                search_seeds=_count_search_seeds(row[0], tables) if role else 0,
+            )
+            for place in range(_count_places(row[0], choice)):
                 folded.append(_open(row[0], structs.replace(choice, place=place)))
             continue
         folded += row
@@ -79,6 +101,75 @@ def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
             choice = FormChoice(_list_options(row[:1], tables), widths[:1])
             folded.append(_open(row[0], choice))
     return folded
+
+
+def check_tunable(study: Study) -> None:
+    """Raise a `ConfigError` if a study that is to be tuned has ``forms.contenders``."""
+    options = forms.read_options(study.tables)
+    if options and options.contenders:
+        raise ConfigError(
+            "--contenders (forms.contenders) searches only the rows that could win, "
+            "but --tune and dsgd-bench tune search all: use only one of the two"
+        )
+
+
+def _check_contenders(
+    trials: Sequence[Trial], tables: Table, options: FormsSpec
+) -> None:
+    if tuned.SEARCH in tables or not all(trial.protocol for trial in trials):
+        raise ConfigError(
+            "--contenders (forms.contenders) needs the predictions of the sweep, which "
+            "this study does not have: remove it, or name the study sweep or a new, "
+            "untuned copy of it"
+        )
+    for name in options.always:
+        if not loader.is_reference(name) and ALGORITHMS.get(name) is None:
+            raise ConfigError(
+                f"forms.always has {name!r:.80}, which is not an algorithm: give a "
+                "name from dsgd-bench list algorithms"
+            )
+
+
+def _find_role(
+    trial: Trial, options: FormsSpec, piloted: Sequence[protocols.Search]
+) -> Role:
+    """Return a trial's part under ``forms.contenders``.
+
+    A written or shared rate has none: no search tells its samples, and it must stay.
+    """
+    source = trial.origins.get("rate", "written")
+    if not options.contenders or source == "written":
+        return ""
+    if source == "pilot" and not searches.find_pilot_search(trial, piloted):
+        return ""
+    names = {trial.algorithm.kind, trial.cell.row.partition(", ")[0]}
+    is_named = not names.isdisjoint(map(ALGORITHMS.current_name, options.always))
+    has_known_samples = trial.problem.shards == ShardsSpec()
+    has_known_samples &= not searches.is_added(trial)
+    if is_named or not (has_known_samples and has_predictable_steps(trial)):
+        return "required"
+    return "candidate"
+
+
+def has_predictable_steps(trial: Trial) -> bool:
+    """Return whether an undisturbed probe gives the time of a trial's steps."""
+    return trial.slowdown.kind in MODELED_SLOWDOWNS and not trial.failures.is_active
+
+
+def _count_search_seeds(trial: Trial, tables: Table) -> int:
+    """Return `FormChoice.search_seeds`; a shipped search needs no further one."""
+    if trial.origins["rate"] not in ("pilot", "default"):
+        return 0
+    steps = resolve.read_target_steps(tables)
+    return SHORT_TARGET_SEEDS if steps < SHORT_TARGET_STEPS else 1
+
+
+def take_place(trial: Trial) -> Trial:
+    """Return an open trial in its narrowest width, with an accumulation of its own."""
+    if (choice := trial.choice) is None:
+        return trial
+    count, width = choice.accumulations[choice.place], choice.widths[-1]
+    return trial.with_form(find_option(trial, count, width), width)
 
 
 def unfold(trials: Sequence[Trial]) -> list[Trial]:
@@ -173,7 +264,7 @@ def list_other_places(trial: Trial) -> list[Trial]:
     choice = trial.choice
     if choice is None:
         return []
-    places = range(min(len(choice.accumulations), _count_places(trial)))
+    places = range(_count_places(trial, choice))
     others = [structs.replace(choice, place=x) for x in places if x != choice.place]
     return [_open(trial, other) for other in others]
 
@@ -187,10 +278,15 @@ def _open(trial: Trial, choice: FormChoice) -> Trial:
     return structs.replace(trial, choice=choice).with_open_form()
 
 
-def _count_places(trial: Trial) -> int:
+def _count_places(trial: Trial, choice: FormChoice) -> int:
+    """Return the number of a row's accumulations that have a trial."""
+    if choice.role == "candidate":
+        return len(choice.accumulations)
     facts = ALGORITHMS[trial.algorithm.kind]
     averages = any(x.when == "random-delays" and x.accumulates for x in facts.forms)
-    return TRAINED_UNDER_DELAYS if averages and slowdown_facts(trial).random else 1
+    if averages and slowdown_facts(trial).random:
+        return min(TRAINED_UNDER_DELAYS, len(choice.accumulations))
+    return 1
 
 
 def _list_widths(trial: Trial, tables: Table) -> tuple[str, ...]:

@@ -202,6 +202,12 @@ def read_searches(tables: Table) -> list[protocols.Search]:
         ) from None
 
 
+def read_target_steps(tables: Table) -> int:
+    """Return all-reduce's planned steps to the target, before or after the pilot."""
+    written = tuned.tune_options(tables).target_steps
+    return _read_choices(tables).target_steps or written or TARGET_STEPS
+
+
 def _list_searches(tables: Table) -> object:
     return tables[PILOT].get(SEARCHES) if isinstance(tables.get(PILOT), dict) else None
 

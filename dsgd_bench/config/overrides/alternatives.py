@@ -38,6 +38,10 @@ def with_added_algorithms(tables: Table, overrides: Table) -> Table:
     }
     if not tables["benchmark"] and "size" not in tables:  # it is an ordinary study
         del tables["benchmark"]
+    forms = tables.get("forms")
+    if isinstance(forms, dict) and forms.get("contenders"):
+        kinds = [*_as_list(forms.get("always", [])), *(x["kind"] for x in added)]
+        tables["forms"] = forms | {"always": kinds}
     return tables
 
 

@@ -85,7 +85,7 @@ class RunStore:
             else:
                 outcome = simulation.simulate_study(runs, self.folder, display)
             check_outcome(outcome)
-        return [_read_curve(x, places.of(x).trace, samples) for x in trials]
+        return [read_curve(x, places.of(x).trace, samples) for x in trials]
 
 
 def count_finished(folder: Path) -> int:
@@ -123,7 +123,8 @@ def check_outcome(outcome: StudyOutcome) -> None:
 
 
 @np.errstate(all="ignore")  # divergence is a valid result
-def _read_curve(trial: Trial, path: Path, samples: int) -> Curve:
+def read_curve(trial: Trial, path: Path, samples: float) -> Curve:
+    """Return the curve in a finished run's trace, in epochs of `samples`."""
     trace, algorithm = open_trace(path), ALGORITHMS[trial.algorithm.kind]
     workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
     steps = np.nansum(trace["copy_steps"][:workers], axis=0)

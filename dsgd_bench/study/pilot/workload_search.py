@@ -207,20 +207,32 @@ def _train(
     limit: float,
 ) -> Curve:
     """Train with the schedule for `budget` epochs, but for at most `limit`."""
-    schedule = trial.optimizer.schedule
     step = trial.ranks * trial.step_batch / runs.problem.samples
-    if limit + 2 * step < budget and not schedule.uses_torch:
-        if schedule.needs_budget:
-            schedule = structs.replace(schedule, length=budget)
-        budget = float(f"{limit + 2 * step:.3g}")
     trial = structs.replace(
         trial,
         budget=BudgetSpec(epochs=budget),
-        optimizer=structs.replace(trial.optimizer, schedule=schedule),
         measure=structs.replace(trial.measure, stop_at_target=bool(trial.network)),
     )
     settings = RunSettings(lr, search.momentum, FIRST_SEARCH_SEED)
-    return runs.train_stored(trial, [settings])[0]
+    return runs.train_stored(cut_short(trial, limit + 2 * step), [settings])[0]
+
+
+def cut_short(trial: Trial, limit: float) -> Trial:
+    """Return a trial that keeps its schedule, but ends after at most `limit` epochs.
+
+    That needs a budget in epochs alone, and a schedule that is not PyTorch's.
+    """
+    schedule, budget = trial.optimizer.schedule, trial.budget.epochs or 0.0
+    has_only_epochs = trial.budget == BudgetSpec(epochs=budget)
+    if limit >= budget or schedule.uses_torch or not has_only_epochs:
+        return trial
+    if schedule.needs_budget:
+        schedule = structs.replace(schedule, length=budget)
+    return structs.replace(
+        trial,
+        budget=BudgetSpec(epochs=float(f"{limit:.3g}")),
+        optimizer=structs.replace(trial.optimizer, schedule=schedule),
+    )
 
 
 def _summarize(

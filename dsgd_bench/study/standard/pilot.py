@@ -25,6 +25,7 @@ from dsgd_bench.config.standard.benchmark_forms import (
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialOutcome
+from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study.standard.failed_forms import FailedForms
@@ -131,7 +132,6 @@ class Pilot:
 
     def _predict_hours(self, pilot: Trial, slowdown: SlowdownSpec) -> float:
         # Only this choice needs the analysis, which ranks do not load otherwise.
-        from dsgd_bench.analysis import step_model
         from dsgd_bench.analysis.aggregation import RunGroup
         from dsgd_bench.analysis.standard.hours import derivation, prediction
 
@@ -143,7 +143,7 @@ class Pilot:
         if not prediction.predict_hours(group).hours:
             return math.inf
         curve = derivation.pass_through(derivation.fit_curve(group), [group])
-        if slowdown.kind in step_model.MODELED_SLOWDOWNS:
+        if slowdown.kind in MODELED_SLOWDOWNS:
             curve = replace(curve, slowdown=slowdown)
         return curve.predict(1, target).hours.value
 

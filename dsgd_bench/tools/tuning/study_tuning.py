@@ -143,6 +143,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
             f"{study.path}: a benchmark measures only throughput, so it has nothing to "
             "tune: run it as it is, or tune another study"
         )
+    open_forms.check_tunable(study)
     if (tables := problem_parts.with_shared_pilot(study.tables)) is not study.tables:
         study = read_study(structs.replace(study, tables=tables))  # one tuned target
     study = calibrate(study, PilotSetup(setup.results, setup.machine, setup.announce))

@@ -27,12 +27,12 @@ from dsgd_bench.analysis.standard.hours.prediction import (
     worker_batch,
 )
 from dsgd_bench.analysis.step_model import (
-    MODELED_SLOWDOWNS,
     StepModel,
     bisect,
     divide_work,
     time_step,
 )
+from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec.trial import SlowdownSpec
 
 DELIVERY_ROUNDS = 1.5
