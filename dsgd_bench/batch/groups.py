@@ -7,6 +7,7 @@ sequence, in the study's shuffled order.
 import math
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from dsgd_bench.batch.slurm.gpus import count_per_node
 from dsgd_bench.errors import ConfigError
@@ -37,6 +38,12 @@ class Submission:
         Absolute path of the parent directory of the study's results folder.
     confirms : bool
         Whether the jobs of the largest size go on to confirm their leads.
+    unpiloted : Study, optional
+        The study without its pilot's choices, if the command replaces earlier ones.
+    is_chained : bool
+        Whether an earlier job of the same command submits these jobs.
+    study_copy : Path, optional
+        That job's copy of the study file, which takes the place of the original.
     """
 
     study: Study
@@ -45,6 +52,9 @@ class Submission:
     machine_file: Path
     results: Path
     confirms: bool = False
+    unpiloted: Study | None = None
+    is_chained: bool = False
+    study_copy: Path | None = None
 
     @property
     def folder(self) -> Path:
@@ -77,6 +87,24 @@ class Submission:
         )
 
 
+class PilotWork(NamedTuple):
+    """The content of a pilot's job; see `study.submission.pilot_job`.
+
+    Attributes
+    ----------
+    trials : tuple of Trial
+        The study's trials before the pilot.
+    options : tuple of str
+        Options for the job's ``submit``.
+    request : str
+        The job's request as JSON.
+    """
+
+    trials: tuple[Trial, ...]
+    options: tuple[str, ...]
+    request: str
+
+
 @dataclass(frozen=True)
 class TrialGroup:
     """Trials of one size and the allocation that fits them.
@@ -99,9 +127,8 @@ class TrialGroup:
         Estimated peak size of one job's checkpoints.
     confirms : bool
         Whether the job runs with ``--confirm``.
-    command, piloted : tuple of str, and tuple of Trial
-        For the job of a pilot, the words of its ``submit`` and the study's trials.
-        Then `trials` only gives its size.
+    pilot : PilotWork, optional
+        The content of a pilot's job. Then `trials` only gives its size.
     """
 
     trials: tuple[Trial, ...]
@@ -112,8 +139,7 @@ class TrialGroup:
     result_bytes: float | None = None
     checkpoint_bytes: float = 0.0
     confirms: bool = False
-    command: tuple[str, ...] = ()
-    piloted: tuple[Trial, ...] = ()
+    pilot: PilotWork | None = None
 
     @property
     def ranks(self) -> int:
@@ -207,8 +233,9 @@ class TrialGroup:
                 f"increase {self.batch.limit_keys}, or submit again for the remaining "
                 "trials"
             )
+        work = "pilot's runs" if self.pilot else f"{len(self.trials)} trials"
         return (
-            f"the {len(self.trials)} trials on {self.ranks} ranks take about "
+            f"the {work} on {self.ranks} ranks take about "
             f"{self.seconds:.0f} s in total, more than {starts} x ({self.batch.seconds}"
             f" s time limit - {stop_margin:g} s stop margin): {remedy}"
         )

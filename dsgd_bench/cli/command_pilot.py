@@ -9,6 +9,7 @@ from pathlib import Path
 
 from dsgd_bench.cli import login_node, pilot_announcement
 from dsgd_bench.config.cells import problem_parts
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.problems import first_rank
 from dsgd_bench.spec.machine import Machine
@@ -32,11 +33,13 @@ def calibrate(study: Study, arguments: argparse.Namespace, machine: Machine) -> 
     """Return a study with its pilot's choices; a preview takes stored or likely ones.
 
     The choices are kept in `arguments`, because a command may read its study again.
-    If ``submit`` must leave the pilot to a job, it gets ``arguments.due_pilot``.
+    So is the study without them, as ``unpiloted``. If ``submit`` must leave the pilot
+    to a job, it gets the size of the next run as ``arguments.due_ranks``.
     Inside an MPI job, this is collective: the ranks wait for the first one in the
     context ``arguments.long_wait``, and train in ``arguments.run_on_ranks``.
     """
     if "pilot_records" not in arguments:
+        arguments.unpiloted = study
         arguments.pilot_records = _complete_pilot(study, arguments, machine)
     for index, chosen in arguments.pilot_records.items():
         if chosen is not None:
@@ -76,8 +79,13 @@ def _complete_pilot(
     study: Study, arguments: argparse.Namespace, machine: Machine
 ) -> Records:
     setup = choose_setup(study, arguments, machine)
-    if job := getattr(arguments, "pilot_job", None):
-        pilot_job.check_unchanged(job, study)
+    job = getattr(arguments, "pilot_job", None)
+    # A job of 0.12.0 reads the study file again.
+    if job and not (arguments.pilot_request or pilot_job.has_trials(job, study.trials)):
+        raise ConfigError(
+            f"{study.path} has changed since the job of its pilot was submitted: "
+            "submit the study again"
+        )
     if arguments.rank_nodes and not arguments.ranks and not arguments.trials:
         allocation.check_mpi_job(study, arguments.rank_nodes)
 
@@ -96,7 +104,7 @@ def _complete_pilot(
         if not isinstance(found, RunsDueError):
             return found
         if not arguments.rank_nodes:
-            arguments.due_pilot = pilot_job.DuePilot(study, found.runs.trials[0])
+            arguments.due_ranks = found.runs.trials[0].mpi_ranks
             return _forecast(study, setup)
         if first_rank.is_first():
             setup.announce(stored_runs.describe_round(found.runs, found.folder))

@@ -101,4 +101,5 @@ def format_command_line(arguments: argparse.Namespace) -> str:
         return ""
     omitted = ("--rerun-disturbed", "--failed")
     words = [word for word in arguments.command_words if word not in omitted]
+    words = [word for word in words if not word.startswith("--pilot-job=")]
     return shlex.join(["dsgd-bench", *words])

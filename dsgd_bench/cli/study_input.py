@@ -91,6 +91,9 @@ def _load_study(
     from dsgd_bench.config import networks
     from dsgd_bench.study import allocation, loader
 
+    if "submitted_study" in arguments:  # in a pilot's job
+        submitted: Study = arguments.submitted_study
+        return submitted
     size_option.select_sweep_size(arguments)
     benchmark_options.check_benchmark_options(arguments)
     node_options.check_node_options(arguments)

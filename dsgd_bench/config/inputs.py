@@ -6,8 +6,8 @@ their content is embedded in the trial when the study is read.
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,29 @@ DIRECTORY_WORDS = frozenset(
     ("dir", "directory", "folder", "path", "root", "data", "dataset")
 )
 """A plug-in setting with one of these words in its name may name a directory."""
+
+
+_submitted: dict[Path, Sequence[Trial]] = {}
+"""The store and the trials of the enclosing `as_submitted`, if any."""
+
+
+@contextmanager
+def as_submitted(trials: Sequence[Trial], store: Path) -> Iterator[None]:
+    """Let the studies that are read in the block have the inputs of a job's trials."""
+    _submitted[store] = trials
+    try:
+        yield
+    finally:
+        del _submitted[store]
+
+
+def reset_redirects() -> None:
+    """Redirect only the changed inputs of `as_submitted`; raise as `verify` does."""
+    copies: dict[str, str] = {}
+    for store, trials in _submitted.items():
+        for trial in {trial.inputs: trial for trial in trials}.values():
+            copies |= verify(trial, store)
+    input_files.redirect(copies)
 
 
 def candidate_paths(trial: Trial) -> Iterator[tuple[str, str, str]]:
@@ -65,7 +88,7 @@ def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
 
     def inputs_of(trial: Trial) -> Iterator[InputFile]:
         for section, setting, text in candidate_paths(trial):
-            path = resolve(text, trial)
+            path = resolve(input_files.apply_redirects(text), trial)
             if path and _is_input(setting, text, path) and hash_once(path):
                 file = InputFile(section, text, hash_once(path))
                 yield structs.replace(file, reading=_reading(trial, file, path) or 0)
@@ -119,6 +142,7 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
         If an input has changed or is missing, and there is no copy of it.
     """
     copies = {}
+    store = next(iter(_submitted), store)  # a pilot's runs are in other folders
     for file in trial.inputs:
         path, copy = resolve(file.path, trial), copy_path(store, file)
         if path and _has_hash(path, file.sha256):

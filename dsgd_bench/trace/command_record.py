@@ -3,7 +3,8 @@
 A folder keeps the trials of all settings that were ever run in it. `RECORD_FILE` tells
 a report which of them belong together, and which came last; see `analysis.selection`.
 A command is appended when it starts, and no entry is ever changed. The same holds
-for a confirmation; see `analysis.confirmation`.
+for a confirmation; see `analysis.confirmation`. The exception is a command that leaves
+its pilot to a job: an entry without trials keeps its place until they are known.
 """
 
 import hashlib
@@ -191,6 +192,7 @@ def add(
     is_subset: bool = False,
     line: str = "",
     is_call: bool = False,
+    reservation: str = "",
 ) -> None:
     """Append a study to the record; the caller holds the folder's lock.
 
@@ -206,6 +208,8 @@ def add(
         Whether the trials only extend the last command that had the same settings.
     line, is_call
         See `Command`.
+    reservation : str
+        The key under which `reserve` has kept the command's place.
 
     Raises
     ------
@@ -216,16 +220,12 @@ def add(
     """
     record = _read_record(folder)
     entries, commands = record.commands, _join_rounds(record.commands)
-    zips = study.tables.get("study", {}).get("zip", ())
-    entry = Command(
-        _group_repeats(study.trials),
-        _hash_settings(study),
-        zipped=tuple(key.removeprefix("study.") for keys in zips for key in keys),
-        # Any other line could not be pasted, and need not be valid UTF-8.
-        line=line if line.isprintable() else "",
-        is_call=is_call,
-        omissions=study.omissions,
-    )
+    # Any other line could not be pasted, and need not be valid UTF-8.
+    line = line if line.isprintable() else ""
+    entry = structs.replace(describe(study), line=line, is_call=is_call)
+    if reservation:
+        write(folder, _fill(entries, reservation, entry), record.confirmations)
+        return
     if adds_repeats(study) and _find_origin(entry, commands) is not None:
         entry = structs.replace(entry, is_round=True)
     elif is_subset or adds_repeats(study):
@@ -237,6 +237,41 @@ def add(
     last = entries and structs.replace(entries[-1], hides_confirmations=False)
     if not last or _encode(last) != _encode(entry):
         write(folder, [*entries, entry], record.confirmations)
+
+
+def describe(study: Study) -> Command:
+    """Return the entry of a command that requests the trials of a study."""
+    zips = study.tables.get("study", {}).get("zip", ())
+    return Command(
+        _group_repeats(study.trials),
+        _hash_settings(study),
+        zipped=tuple(key.removeprefix("study.") for keys in zips for key in keys),
+        omissions=study.omissions,
+    )
+
+
+def reserve(folder: Path, key: str) -> None:
+    """Keep the latest place for a command whose trials `add` will get from its job.
+
+    The caller holds the folder's lock. Raises as `add`.
+    """
+    record, placeholder = _read_record(folder), _build_placeholder(key)
+    others = [entry for entry in record.commands if entry != placeholder]
+    write(folder, [*others, placeholder], record.confirmations)
+
+
+def _build_placeholder(key: str) -> Command:
+    return Command((), {"reservation": key})
+
+
+def _fill(entries: Sequence[Command], key: str, entry: Command) -> list[Command]:
+    """Return the entries with a command in its reserved place."""
+    placeholder = _build_placeholder(key)
+    if placeholder in entries:
+        return [entry if other == placeholder else other for other in entries]
+    # A job that starts again has already filled its place.
+    is_recorded = _encode(entry) in map(_encode, entries)
+    return list(entries) if is_recorded else [*entries, entry]
 
 
 def add_confirmation(folder: Path, confirmation: ConfirmationRecord) -> None:
@@ -296,6 +331,8 @@ def _join_rounds(entries: Sequence[Command]) -> list[Command]:
     """Return the commands with their rounds; of equal ones, only the last."""
     commands: list[Command] = []
     for stored in entries:
+        if not stored.configurations:  # a reserved place
+            continue
         entry = structs.replace(stored, hides_confirmations=False)
         origin = _find_origin(entry, commands) if entry.is_round else None
         if origin is None:

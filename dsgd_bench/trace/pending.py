@@ -59,6 +59,24 @@ def record(
     update_list(results / study.name, study.trials, extends=extends)
 
 
+def reserve(folder: Path, key: str, *, is_part: bool) -> None:
+    """Make a command the latest one, although a pilot's job has yet to give its trials.
+
+    The arguments and the errors are those of `record` and `command_record.reserve`.
+    """
+    with suppress(OSError), lock_records(folder):
+        command_record.reserve(folder, key)
+    update_list(folder, extends=is_part)
+
+
+def record_reserved(study: Study, results: Path, key: str, line: str) -> None:
+    """Record a study in the place that `reserve` has kept, and list its trials."""
+    folder = results / study.name
+    with suppress(OSError), lock_records(folder):
+        command_record.add(study, folder, line=line, reservation=key)
+    update_list(folder, study.trials)
+
+
 def update_list(
     folder: Path, trials: Sequence[Trial] = (), *, extends: bool = True
 ) -> None:

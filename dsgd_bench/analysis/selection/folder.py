@@ -202,6 +202,22 @@ def list_withdrawn(folder: Path) -> set[str]:
     return set(_select_recorded(folder).left_out)
 
 
+def list_replaced(commands: Sequence[command_record.Command]) -> set[str]:
+    """Return the ids of the submitted trials that the last command would leave out."""
+    requests, known = [], set[str]()
+    for command in reversed(commands):
+        candidates = []
+        for trial in () if command.is_simulated else command.list_trials():
+            info = trial_info(trial, "")
+            known.add(info.id)
+            candidates.append(
+                Candidate(info, _locate_plugins(trial), Progress.SUBMITTED)
+            )
+        if candidates:
+            requests.append(Request(candidates, command.settings, command.zipped))
+    return known - {trial.id for trial in select_trials(requests)}
+
+
 def read_missing(folder: Path) -> dict[str, str]:
     """Return id -> description of the latest settings' trials without a folder."""
     selection = _select_recorded(folder)

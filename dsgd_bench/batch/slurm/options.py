@@ -184,6 +184,22 @@ def find_value(text: str, name: str, short: str = "") -> str:
     return value
 
 
+def remove_dependencies(text: str) -> str:
+    """Return a job script that waits for no other job."""
+    for line in _directives(text):
+        given, kept = _directive_arguments(line), []
+        arguments = iter(given)
+        for argument in arguments:
+            if not argument.startswith(("--dep", "-d")):
+                kept.append(argument)
+            elif argument == "-d" or re.fullmatch("--[a-z]+", argument):
+                next(arguments, None)  # its value
+        if kept != given:
+            replacement = f"#SBATCH {shlex.join(kept)}\n" if kept else ""
+            text = text.replace(f"{line}\n", replacement)
+    return text
+
+
 def _directives(text: str) -> list[str]:
     """Return the directive lines that sbatch reads, which precede the first command."""
     lines = []

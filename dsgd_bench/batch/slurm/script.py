@@ -51,7 +51,8 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
         variables["options"] = (*spec.options, request.option)
     text = script.render_template(template, variables)
     options.check_script(text, template.name, group.jobs)
-    return text
+    # The first job has waited, and Slurm rejects a dependency that it has forgotten.
+    return options.remove_dependencies(text) if submission.is_chained else text
 
 
 def _template_variables(

@@ -5,11 +5,13 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.cli.arguments import (
     MACHINE_HELP,
     Subparsers,
@@ -93,24 +95,36 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.cli import sweep_costs
-    from dsgd_bench.config import shipped
+    from dsgd_bench.cli import pilot_jobs, sweep_costs
+
+    with pilot_jobs.restore_submission(arguments):
+        submission = _read_submission(arguments, warn=True)  # before the tuning
+        if arguments.pilot_job is None:
+            # A preview's output is a script.
+            show = printing.print_stderr if arguments.dry_run else printing.print_line
+            study, machine = submission.study, submission.machine
+            for line in sweep_costs.describe(study, arguments, machine):
+                show(line)
+        is_pilot_due = "due_ranks" in arguments
+        if not is_pilot_due and replace_with_tuned(arguments):
+            vars(arguments).pop("submitted_study", None)
+            submission = _read_submission(arguments, warn=False)
+        _warn_about_unrequested_gpus(submission)
+        _warn_about_missing_cupy(submission)
+        with pilot_jobs.advise_login_node(arguments):
+            if is_pilot_due:
+                pilot_jobs.submit_pilot(submission, arguments)
+            else:
+                _submit_trials(submission, arguments)
+    return 0
+
+
+def _submit_trials(submission: Submission, arguments: argparse.Namespace) -> None:
+    """Record the command and submit its trials, or print a dry run."""
+    from dsgd_bench.cli import pilot_jobs
     from dsgd_bench.study.reuse import adoption
-    from dsgd_bench.study.submission import pilot_job
     from dsgd_bench.trace import pending
 
-    if job := arguments.pilot_job:
-        machine_file = shipped.machine_file(arguments.machine)
-        arguments.machine = pilot_job.restore_files(job, machine_file)
-    submission = _read_submission(arguments, warn=True)  # before the tuning
-    costs = sweep_costs.describe(submission.study, arguments, submission.machine)
-    for line in costs:  # a preview's output is a script
-        (printing.print_stderr if arguments.dry_run else printing.print_line)(line)
-    if "due_pilot" in arguments:
-        _submit_pilot(submission, arguments)
-        return 0
-    if replace_with_tuned(arguments):
-        submission = _read_submission(arguments, warn=False)
     machine, results = submission.machine, submission.results
     study = adoption.adopt(submission.study, results, record=not arguments.dry_run)
     if arguments.rerun_disturbed:
@@ -121,44 +135,22 @@ def execute(arguments: argparse.Namespace) -> int:
         study = submission.study
     warn_about_mpi_bugs(study, machine, submission.max_nodes)
     _warn_about_shadowed_mpi(machine)
-    _warn_about_unrequested_gpus(submission)
-    _warn_about_missing_cupy(submission)
     if not (arguments.dry_run or arguments.rerun_disturbed):
-        line = format_command_line(arguments)
-        pending.record(study, results, is_part=bool(arguments.nodes), line=line)
-    action = print_dry_run if arguments.dry_run else submit_jobs
+        if request := arguments.pilot_request:
+            pending.record_reserved(study, results, request.key, request.line)
+        else:
+            line = format_command_line(arguments)
+            pending.record(study, results, is_part=bool(arguments.nodes), line=line)
+    action = submit_jobs
+    if arguments.dry_run:
+        pilots = pilot_jobs.preview_pilot(submission, arguments)
+        action = partial(print_dry_run, pilots=pilots)
     action(
         submission,
         failed=arguments.failed,
         rerun_legacy=arguments.rerun_legacy,
         rerun_disturbed=arguments.rerun_disturbed,
     )
-    return 0
-
-
-def _submit_pilot(submission: Submission, arguments: argparse.Namespace) -> None:
-    """Submit the job that continues the pilot, unless there is one."""
-    from dsgd_bench.study.submission import pilot_job, submit
-
-    due, own = arguments.due_pilot, arguments.pilot_job
-    _warn_about_unrequested_gpus(submission)
-    _warn_about_missing_cupy(submission)
-    with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
-        if job := pilot_job.find_active(submission, due, own):
-            printing.print_line(f"nothing to submit: the pilot is in the job {job}")
-        else:
-            is_widest = arguments.tune or own is not None
-            group = pilot_job.build_group(
-                submission, due, arguments.command_words, is_widest=is_widest
-            )
-            (record,) = submit.submit_groups(submission, [group])
-            printing.print_line(
-                f"job {record.job}: the pilot on {pluralize(record.ranks, 'rank')}, "
-                f"nodes: {record.nodes}; it then submits the trials. If it ends "
-                "earlier, as after its last restart, submit again."
-            )
-    folder = shlex.quote(os.path.relpath(submission.folder))
-    printing.print_line(f"follow the progress with: dsgd-bench status {folder}")
 
 
 def _request_confirmation(submission: Submission, *, dry_run: bool) -> Submission:
@@ -192,6 +184,7 @@ def _request_confirmation(submission: Submission, *, dry_run: bool) -> Submissio
 
 def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission:
     """Read the study and the machine file, and check the sizes of the jobs."""
+    from dsgd_bench.cli import pilot_jobs
     from dsgd_bench.config import shipped
     from dsgd_bench.study.submission import submit
 
@@ -201,6 +194,12 @@ def _read_submission(arguments: argparse.Namespace, *, warn: bool) -> Submission
     machine_file, results = shipped.machine_file(arguments.machine), arguments.results
     changes = (*arguments.set, *arguments.fitted_sizes)
     submission = Submission(study, changes, machine, machine_file, results.resolve())
+    if pilot_jobs.is_chained(arguments):
+        copy = arguments.study if "submitted_study" in arguments else None
+        submission = replace(submission, is_chained=True, study_copy=copy)
+    elif not (arguments.dry_run or arguments.rerun_disturbed):
+        unpiloted = getattr(arguments, "unpiloted", study)
+        submission = replace(submission, unpiloted=unpiloted)
     for warning in submit.check_sizes(submission):
         if warn:
             printing.print_stderr(f"dsgd-bench: warning: {warning}")
@@ -265,8 +264,9 @@ def print_dry_run(
     failed: bool,
     rerun_legacy: bool = False,
     rerun_disturbed: bool = False,
+    pilots: Sequence[TrialGroup] = (),
 ) -> None:
-    """Print the scripts that `submit_jobs` would submit, and their estimated cost."""
+    """Print the scripts and the estimated cost of the `pilots` and of `submit_jobs`."""
     from dsgd_bench.batch.base import JobRequest
     from dsgd_bench.batch.registry import SYSTEMS
     from dsgd_bench.study.submission import submit
@@ -275,6 +275,7 @@ def print_dry_run(
         submission, legacy=rerun_legacy, disturbed=rerun_disturbed, dry_run=True
     )
     plan = submit.plan_submission(submission, failed=failed, resubmit=rerun_ids)
+    plan = replace(plan, groups=[*pilots, *plan.groups])
     scripts = _render_scripts(submission, plan)
     jobs = list(map(JobRequest, plan.groups, scripts))
     SYSTEMS[submission.batch.system].check_preview(jobs)
@@ -304,17 +305,15 @@ def _set_aside_trials(
 
 def _render_scripts(submission: Submission, plan: submit.SubmissionPlan) -> list[str]:
     """Return the job scripts, with a placeholder for each job folder's number."""
-    from dsgd_bench.batch.registry import SYSTEMS
+    from dsgd_bench.study.submission import submit
 
-    system = SYSTEMS[submission.batch.system]
-    return [
-        system.render(
-            submission,
-            group,
-            submission.folder / JOBS_FOLDER / f"NNNN-{group.ranks}-ranks",
-        )
-        for group in plan.groups
-    ]
+    scripts = []
+    for group in plan.groups:
+        folder = submission.folder / JOBS_FOLDER / submit.name_job_folder("NNNN", group)
+        scripts.append(submit.render_script(submission, group, folder))
+        if group.pilot:  # it submits the remaining jobs
+            submission = replace(submission, is_chained=True)
+    return scripts
 
 
 def _warn_about_shadowed_mpi(machine: Machine) -> None:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from dsgd_bench.config.cells import protocols, resolve
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
 from dsgd_bench.study import durations
 from dsgd_bench.study.pilot import (
@@ -39,11 +40,7 @@ class Forecast(NamedTuple):
 def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
     """Return the seconds of a pilot and its checks; None if only a GPU can tell."""
     if is_workload(study):
-        runs, plain = forecast(study, setup).runs, find_plain(study)
-        if not durations.can_time(plain) and plain.compute.seconds:
-            runs = [with_seconds(x, plain.compute.seconds) for x in runs]
-        estimates = durations.estimate_trials(runs, setup.machine)
-        return None if None in estimates else sum(filter(None, estimates))
+        return estimate_runs(forecast(study, setup).runs, study, setup.machine)
     study = calibration.with_target_steps(study, setup.results)
     pilots = calibration.prepare_runs(study, setup)
     has_own_searches = calibration.gives_own_searches(study, list_references(study))
@@ -57,6 +54,17 @@ def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
         derived = _guess_searches(first) if is_open else []
         tasks = other_searches.list_tasks(study, first, derived)
         estimates += [task.estimate_seconds() for task in tasks]
+    return None if None in estimates else sum(filter(None, estimates))
+
+
+def estimate_runs(
+    runs: list[Trial], study: Study, machine: Machine | None
+) -> float | None:
+    """Return the seconds of some runs of a workload's pilot, as `estimate_seconds`."""
+    plain = find_plain(study)
+    if not durations.can_time(plain) and plain.compute.seconds:
+        runs = [with_seconds(x, plain.compute.seconds) for x in runs]
+    estimates = durations.estimate_trials(runs, machine)
     return None if None in estimates else sum(filter(None, estimates))
 
 

@@ -8,7 +8,7 @@ content-addressed store that all jobs of the study share, and the code into the
 
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -50,9 +50,15 @@ def input_store(study_folder: Path) -> Path:
 
 
 def write(
-    job_folder: Path, trials: Sequence[Trial], *, former_names: bool = False
+    job_folder: Path,
+    trials: Sequence[Trial],
+    *,
+    former_names: bool = False,
+    other_sources: Mapping[str, PluginSource] | None = None,
 ) -> None:
-    """Write the trials of a job into its folder, and copy their inputs.
+    """Write the trials of a job into its folder, and copy their inputs and plug-ins.
+
+    `other_sources` are plug-ins that the job needs although no trial has them.
 
     Raises
     ------
@@ -62,7 +68,7 @@ def write(
         If an input changes while it is being copied.
     """
     lines = "".join(f"{without_code(trial).to_json()}\n" for trial in trials)
-    sources: dict[str, PluginSource] = {}
+    sources = dict(other_sources or {})
     for trial in trials:
         sources |= trial.sources
     source_store.write(job_folder, sources)

@@ -1,60 +1,149 @@
 """The batch job that runs a study's pilot on MPI, and then submits its trials.
 
-The job repeats the user's ``submit`` command, with the plug-ins and the machine file as
-they were submitted. It has the ranks of the pilot's next run, and submits a further
-job if a later run needs more. Its record lists no trials.
+The job runs ``submit`` on the `PilotRequest` and the snapshot in its folder. It has the
+ranks of the pilot's next run, and submits a further job if a later run needs more.
+Its record lists no trials.
+
+A job that 0.12.0 queued has no request. It repeats the user's command, with the
+plug-ins and the machine file as they were submitted.
 """
 
-from collections.abc import Sequence
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec import structs
+import msgspec
+from msgspec import Struct, structs
 
 from dsgd_bench.batch import records, registry, script, states
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.groups import JOBS_FOLDER, PilotWork, Submission, TrialGroup
+from dsgd_bench.config import inputs, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import files
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study.submission import job_snapshot
+from dsgd_bench.study.submission import job_snapshot, source_store
 
 OPTION = "--pilot-job"
 """The option of ``submit`` with which the job names its folder."""
 
+REQUEST_FILE = "pilot.json"
+"""File in a job's folder with its `PilotRequest`."""
 
-class DuePilot(NamedTuple):
-    """A study as it was before its pilot, and the run that needs a job."""
+
+class PilotRequest(Struct, frozen=True):
+    """The command that a pilot's jobs complete.
+
+    Attributes
+    ----------
+    study : Study
+        The tables before the pilot, with their overrides, sizes and device. Its trials
+        are in the job's snapshot.
+    changes : tuple of str
+        The overrides, which the tables already have.
+    options : tuple of str
+        The options of ``submit`` that do not change the study, such as ``--confirm``.
+    line : str
+        The user's command line.
+    key : str
+        Identifies the command's place in the `command_record`.
+    """
 
     study: Study
-    run: Trial
+    changes: tuple[str, ...]
+    options: tuple[str, ...]
+    line: str
+    key: str
+
+
+class DueRuns(NamedTuple):
+    """The size of a pilot's job, and the estimated seconds of its runs, if known."""
+
+    ranks: int
+    seconds: float | None = None
 
 
 def build_group(
-    submission: Submission, due: DuePilot, words: Sequence[str], *, is_widest: bool
+    submission: Submission, study: Study, request: PilotRequest, due: DueRuns
 ) -> TrialGroup:
-    """Return the job for a pilot; it has the study's largest size if `is_widest`."""
-    trials = due.study.trials
-    largest = max(trials, key=lambda trial: (trial.mpi_ranks, trial.nodes))
-    ranks = largest.mpi_ranks if is_widest else due.run.mpi_ranks
-    if ranks != largest.mpi_ranks:
-        largest = structs.replace(largest, ranks=ranks, ranks_per_worker=1, nodes=0)
+    """Return a job for the pilot of a `study` that has yet to get its choices."""
+    sized = max(study.trials, key=lambda trial: (trial.mpi_ranks, trial.nodes))
+    if due.ranks != sized.mpi_ranks:
+        sized = structs.replace(sized, ranks=due.ranks, ranks_per_worker=1, nodes=0)
     batch = submission.batch
     if batch.array > 1:
         batch = structs.replace(batch, array=1)
     cores = batch.cores_per_rank or submission.machine.threads_per_rank
-    kept = [word for word in words if not word.startswith(f"{OPTION}=")]
-    return TrialGroup((largest,), None, batch, cores, command=(*kept,), piloted=trials)
+
+    tables_only = structs.replace(request.study, trials=(), excluded=())
+    stored = structs.replace(request, study=tables_only)
+    # Unlike msgspec, the module json keeps a setting of infinity.
+    text = json.dumps(msgspec.to_builtins(stored, enc_hook=str, str_keys=True))
+    work = PilotWork(study.trials, request.options, text)
+    return TrialGroup((sized,), due.seconds, batch, cores, result_bytes=0, pilot=work)
 
 
-def find_active(submission: Submission, due: DuePilot, own: Path | None) -> str:
-    """Return the id of another active job with this study's pilot, or ""."""
-    jobs = records.read_records(submission.folder / JOBS_FOLDER)
-    pilots = {path: x for path, x in jobs.items() if not x.trials and path != own}
-    for path, state in registry.query_states(pilots).items():
-        if states.is_active(state) and _has_study(path, due.study):
-            return pilots[path].job or path.name
-    return ""
+def format_command(submission: Submission, work: PilotWork, folder: Path) -> list[str]:
+    """Return the arguments of dsgd-bench in the script of the job in `folder`."""
+    return [
+        "submit",
+        str(folder / script.study_copy_path(submission)),
+        f"--machine={folder / script.MACHINE_FOLDER / submission.machine_file.name}",
+        f"--results={submission.results}",
+        *work.options,
+        f"{OPTION}={folder}",
+    ]
+
+
+def read_request(folder: Path) -> PilotRequest | None:
+    """Return the request of a job with its trials; None if 0.12.0 has queued it.
+
+    Raises
+    ------
+    ConfigError
+        If the job's files are damaged.
+    """
+    path, trials = folder / REQUEST_FILE, job_snapshot.read_trials(folder)
+    if not path.exists():
+        return None
+    try:
+        request = msgspec.convert(
+            json.loads(files.read_text(path)),
+            PilotRequest,
+            str_keys=True,
+            dec_hook=lambda _, text: Path(text),
+        )
+    except (OSError, ValueError, RecursionError) as error:
+        raise ConfigError(
+            f"{path} cannot be read ({error}): submit the study again"
+        ) from None
+    study = structs.replace(request.study, trials=tuple(trials))
+    return structs.replace(request, study=study)
+
+
+@contextmanager
+def restore(folder: Path) -> Iterator[PilotRequest | None]:
+    """Read plug-ins and inputs as they were submitted; yield `read_request`."""
+    trials, request = job_snapshot.read_trials(folder), read_request(folder)
+    for trial in trials:
+        # A tuned study names the plug-ins' files, and so does a command of 0.12.0.
+        loader.freeze(trial.sources.values())
+    with inputs.as_submitted(trials, job_snapshot.input_store(folder.parents[1])):
+        if request:
+            loader.trust(source_store.read(folder))
+            request = structs.replace(request, study=read_study(request.study))
+        yield request
+
+
+def list_active(study_folder: Path) -> dict[Path, records.JobRecord]:
+    """Return the records of the pilots' jobs that are queued or running."""
+    jobs = records.read_records(study_folder / JOBS_FOLDER)
+    pilots = {path: record for path, record in jobs.items() if not record.trials}
+    job_states = registry.query_states(pilots)
+    return {path: x for path, x in pilots.items() if states.is_active(job_states[path])}
 
 
 def count_ranks(folder: Path) -> int:
@@ -62,22 +151,7 @@ def count_ranks(folder: Path) -> int:
     return records.read_record(folder).ranks
 
 
-def restore_files(folder: Path, machine_file: Path) -> Path:
-    """Let plug-ins load as they were submitted, and return the machine file's copy."""
-    for trial in job_snapshot.read_trials(folder):
-        loader.freeze(trial.sources.values())
-    return folder / script.MACHINE_FOLDER / machine_file.name
-
-
-def check_unchanged(folder: Path, study: Study) -> None:
-    """Raise a `ConfigError` unless a job was submitted for this study."""
-    if not _has_study(folder, study):
-        raise ConfigError(
-            f"{study.path} or its data have changed since the job of its pilot was "
-            "submitted: submit the study again"
-        )
-
-
-def _has_study(folder: Path, study: Study) -> bool:
+def has_trials(folder: Path, trials: Sequence[Trial]) -> bool:
+    """Return whether a job was submitted for the pilot of these trials."""
     submitted = job_snapshot.read_trials(folder)
-    return set(map(trial_id, submitted)) == set(map(trial_id, study.trials))
+    return set(map(trial_id, submitted)) == set(map(trial_id, trials))

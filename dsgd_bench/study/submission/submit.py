@@ -28,6 +28,7 @@ from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import format_gib
@@ -177,7 +178,7 @@ def plan_submission(
         **counts,
         notes=(
             *unknown_state_notes(job_records, job_states),
-            *describe_replaced_jobs(submission.folder, job_records, job_states),
+            *describe_replaced_jobs(submission, job_records, job_states),
             *advise_probes(to_submit, sum(group.seconds or 0 for group in groups)),
             *_describe_added_runs(groups),
             *_describe_benchmark(to_submit, submission),
@@ -426,8 +427,7 @@ def submit_groups(
             re.match(r"([0-9]{1,9})-", path.name, re.ASCII) for path in jobs.iterdir()
         )
         number = max((int(match[1]) for match in matches if match), default=0) + 1
-        purpose = "-pilot" if group.piloted else ""
-        folder = jobs / f"{number:04}-{group.ranks}-ranks{purpose}"
+        folder = jobs / name_job_folder(f"{number:04}", group)
         record = _build_record(submission, group, system.cluster)
         response = _submit_group(submission, group, folder, record)
         if not response.job:
@@ -448,20 +448,31 @@ def submit_groups(
         raise _rejection_error(system, rejected)
 
 
+def render_script(submission: Submission, group: TrialGroup, folder: Path) -> str:
+    """Return the script of a job in `folder`, or raise a `ConfigError`."""
+    text = registry.SYSTEMS[submission.batch.system].render(submission, group, folder)
+    if group.pilot is None:
+        return text
+    words = pilot_job.format_command(submission, group.pilot, folder)
+    return script.replace_command(text, words)
+
+
+def name_job_folder(number: str, group: TrialGroup) -> str:
+    """Return the name of a job's folder."""
+    purpose = "-pilot" if group.pilot else ""
+    return f"{number}-{group.ranks}-ranks{purpose}"
+
+
 def _submit_group(
     submission: Submission, group: TrialGroup, folder: Path, record: records.JobRecord
 ) -> SubmitResponse:
     """Submit a job; if it is rejected, try again without the added memory request."""
     system = registry.SYSTEMS[submission.batch.system]
-    text = system.render(submission, group, folder)
-    own_text = text
-    if group.piloted:
-        words = [*group.command, f"{pilot_job.OPTION}={folder}"]
-        own_text = script.replace_command(text, words)
-    _create_job_folder(folder, submission, group, own_text, record)
+    text = render_script(submission, group, folder)
+    _create_job_folder(folder, submission, group, text, record)
     response = _submit_job(system, folder, record)
     plain = replace(group, may_add_memory=False)
-    if response.rejected and system.render(submission, plain, folder) != text:
+    if response.rejected and render_script(submission, plain, folder) != text:
         response = _submit_group(submission, plain, folder, record)
         if response.job:
             printing.print_stderr(
@@ -495,7 +506,7 @@ def _build_record(
         jobs=group.jobs,
         time=group.batch.time,
         restarts=group.batch.restarts,
-        trials=() if group.piloted else tuple(map(trial_id, group.trials)),
+        trials=() if group.pilot else tuple(map(trial_id, group.trials)),
         name=script.unique_name(submission, group),
         cluster=cluster,
         system=group.batch.system,
@@ -523,9 +534,12 @@ def _create_job_folder(
         folder.mkdir(parents=True)
         created = True
         _write_job_files(folder, submission, group, text)
-        former_names = submission.study.former_names
         job_snapshot.write(
-            folder, group.piloted or group.trials, former_names=former_names
+            folder,
+            group.pilot.trials if group.pilot else group.trials,
+            former_names=submission.study.former_names,
+            # The study's tables also name the plug-ins of excluded trials.
+            other_sources=loader.trusted_sources() if group.pilot else None,
         )
         record.write(folder)
     except ConfigError:
@@ -550,7 +564,8 @@ def _write_job_files(
         destination.mkdir(exist_ok=True)
     copied = (submission.machine_file, *group.batch.templates)
     copies = {machine / path.name: path for path in copied}
-    for destination, path in (copies | {study: submission.study.path}).items():
+    copies[study] = submission.study_copy or submission.study.path
+    for destination, path in copies.items():
         files.write_bytes(destination, files.read_bytes(path))
 
     plugins = {
@@ -567,7 +582,9 @@ def _write_job_files(
                 destination.parent.mkdir(parents=True, exist_ok=True)
                 files.write_text(destination, code)
 
-    listed = () if group.piloted else group.trials
+    if group.pilot:
+        files.write_text(folder / pilot_job.REQUEST_FILE, f"{group.pilot.request}\n")
+    listed = () if group.pilot else group.trials
     lines = (f"{trial_id(trial)} {naming.describe_trial(trial)}\n" for trial in listed)
     files.write_text(folder / script.TRIALS_FILE, "".join(lines))
     files.write_text(folder / script.SCRIPT_FILE, text)

@@ -21,6 +21,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine_profile import MachineProfile
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.spec.tuning import SearchRecord
+from dsgd_bench.study.submission.pilot_job import PilotRequest
 from dsgd_bench.trace.command_record import ConfirmationRecord
 from dsgd_bench.trace.variables import VARIABLES
 from tests.integration.compat import (
@@ -120,10 +121,10 @@ def write_machine_files():
     Path("job.toml").write_text(long_trials.STUDY + 'algorithm.kind = "sgp"\n')
     record_data.record_job("submit", "job.toml", "--machine=slurm-cpu")
     job = "results/job/jobs/0001-*"
-    snapshot = files(f"{job}/snapshot-format", f"{job}/trials.*")
+    snapshot = files(f"{job}/snapshot-format", f"{job}/trials.*", f"{job}/sources.*")
     return {
         "machine profile": [*files("profile.json"), MachineProfile],
-        "job snapshot": [*snapshot, JobRecord, Trial],
+        "job snapshot": [*snapshot, JobRecord, Trial, PilotRequest],
         "commit file": [GitCommit],
     }
 

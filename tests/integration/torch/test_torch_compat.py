@@ -10,8 +10,10 @@ from safetensors import safe_open
 from safetensors.torch import load_file
 
 import dsgd_bench as db
+from dsgd_bench.batch.job_env import STOP_VARIABLE
 from dsgd_bench.cli import dispatch
 from dsgd_bench.compat import formats
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch import state_dict
 from tests.integration.compat import interface, layout_samples, layouts, workload_pilots
 from tests.integration.compat.released_data import (
@@ -20,6 +22,7 @@ from tests.integration.compat.released_data import (
     unpack,
 )
 from tests.integration.compat.sweep_protocols import WORKLOAD
+from tests.support.processes.fake_slurm import read_job_command
 from tests.support.processes.rank_jobs import check_cases
 
 GATHERED = "gathered_sampler_states_resume"
@@ -102,6 +105,20 @@ def test_a_stored_pilot_of_a_workload_keeps_its_trials(
     recorded = Path("workload.fom").read_text().splitlines()
     assert recorded
     assert {line.split()[1] for line in recorded} <= names
+
+
+@pytest.mark.slow
+def test_a_queued_pilot_job_of_0_12_starts(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(unpack("pilots-0.12.0", tmp_path))
+    monkeypatch.setattr(loader, "_frozen_sources", {})
+    (folder,) = Path("queued/sweep/jobs").glob("*-pilot")
+    for path in (folder / "job.sh", folder / "trials.jsonl"):
+        path.write_text(path.read_text().replace("/srv/b", str(Path.cwd())))
+    Path("workload.py").write_text("raise ValueError")
+    Path("STOP").touch()
+    monkeypatch.setenv(STOP_VARIABLE, "STOP")
+    assert dispatch.main(read_job_command(folder)) == 75
+    assert "Pilot, run" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from dsgd_bench.study.pilot.runs import _takes_global_batch, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.ranks.stopping import STOP_VARIABLE
 from dsgd_bench.trace import trials
-from tests.support.processes.fake_slurm import install_fake_slurm
+from tests.support.processes.fake_slurm import install_fake_slurm, read_job_command
 
 pytestmark = pytest.mark.slow
 
@@ -199,7 +199,7 @@ def test_the_local_queue_gets_a_job_for_the_pilot_too(study_with, monkeypatch):
     line = f"submit {SWEEP} --machine workstation --set study.ranks=2"
     assert dispatch.main(shlex.split(line)) == 0
     script = Path("results/sweep/jobs/0001-2-ranks-pilot/job.sh").read_text()
-    assert f"dsgd_bench {line} --pilot-job=" in script
+    assert re.search("dsgd_bench submit .* --pilot-job=", script)
 
 
 def test_submit_queues_one_job_for_the_pilot(study_with, tmp_path, monkeypatch, capsys):
@@ -207,14 +207,15 @@ def test_submit_queues_one_job_for_the_pilot(study_with, tmp_path, monkeypatch, 
     study_with()
     monkeypatch.setattr(loader, "_frozen_sources", {})
     words = shlex.split(f"submit {SWEEP} --machine slurm-cpu --set study.ranks=8,16")
+    assert dispatch.main([*words, "--dry-run"]) == 0
+    previewed = re.findall(r"--pilot-job=\S*NNNN-(\d+)-", capsys.readouterr().out)
+    assert previewed == ["8", "16"]
     assert dispatch.main(words) == 0
     slurm.queue("PENDING")
     assert dispatch.main(words) == 0
     assert "the pilot is in the job" in capsys.readouterr().out
     (folder,) = Path("results/sweep/jobs").resolve().glob("*-pilot")
     assert folder.name == "0001-8-ranks-pilot"
-    script = (folder / "job.sh").read_text()
-    assert f"{shlex.join(words)} --pilot-job={folder}" in script
     assert dispatch.main(["status", "results/sweep"]) == 0
     assert "the last job is the pilot's" in capsys.readouterr().out
 
@@ -222,6 +223,4 @@ def test_submit_queues_one_job_for_the_pilot(study_with, tmp_path, monkeypatch, 
     Path("mine.py").write_text("raise ValueError")
     Path("STOP").touch()
     monkeypatch.setenv(STOP_VARIABLE, "STOP")
-    assert dispatch.main([*words, f"--pilot-job={folder}"]) == 75
-    assert dispatch.main([*words, "--batch=2", f"--pilot-job={folder}"]) == 2
-    assert "submit the study again" in capsys.readouterr().err
+    assert dispatch.main(read_job_command(folder)) == 75

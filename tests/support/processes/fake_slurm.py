@@ -1,6 +1,8 @@
 """Fake Slurm commands with scripted responses, which keep track of job names."""
 
 import os
+import re
+import shlex
 import shutil
 from pathlib import Path
 
@@ -117,6 +119,13 @@ def install_fake_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeS
     Path("study.toml").write_text(STUDY)
     Path("machine.toml").write_text(MACHINE)
     return FakeSlurm(folder)
+
+
+def read_job_command(folder: Path) -> list[str]:
+    """Return the arguments of dsgd-bench in the script of a pilot's job."""
+    script = (folder / "job.sh").read_text()
+    (line,) = re.findall(r"-m dsgd_bench (.*) &", script)
+    return shlex.split(line)
 
 
 def shorten_timeout(response, monkeypatch):
