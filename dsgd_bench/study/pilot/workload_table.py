@@ -255,8 +255,10 @@ class _SearchPilot:
 
     def _classify(self, search: Search) -> Form | None:
         """Return the form of a search, unless it needs no correction."""
-        facts = ALGORITHMS[search.kind]
+        facts, options = ALGORITHMS[search.kind], forms.read_options(self.runs.tables)
         if search.kind == BASELINE or facts.control:
+            return None
+        if options and options.contenders:  # only they are searched, after the probes
             return None
         is_search = bool(search.protocol) or search.ranks > CHECKED_RANKS
         is_large = search.transfer_ratio > SMALL_RATIO or not self._has_plain_form(
