@@ -139,6 +139,7 @@ def _add_optional_variables(arrays: Arrays, ranks: int) -> None:
         *PATH_COUNTERS,
         *MARKER_RANK_VARIABLES,
         "staging",
+        "compilations",
     } - arrays.keys():
         arrays[name] = np.full(ranks, np.nan)
     if arrays.keys().isdisjoint(SEGMENT_VARIABLES):

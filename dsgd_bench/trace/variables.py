@@ -190,6 +190,12 @@ VARIABLES: dict[str, Variable] = {
         "s",
         "mean time for which a cgroup's CPU quota suspended each CPU in use",
     ),
+    "compilations": (
+        PER_RANK,
+        "count",
+        "graphs that torch.compile compiled in this rank's timed steps; in a group, the"
+        " most among its ranks; NaN if simulated",
+    ),
     "final_all_reduce": (
         PER_RANK,
         "s",

@@ -156,6 +156,7 @@ RULES: dict[str, ValueRule] = {
     **dict.fromkeys(("marker_tear", *MARKER_RANK_VARIABLES), MAGNITUDE),
     **dict.fromkeys(CPU_VARIABLES, ValueRule(high=MAX_SECONDS, required=False)),
     "staging": ValueRule(high=MAX_SECONDS, required=False),
+    "compilations": ValueRule(required=False),
     "final_all_reduce": ValueRule(high=MAX_SECONDS, required=False),
     **dict.fromkeys(("pair_rank", "pair_partner", "exchanges"), COUNT),
     **dict.fromkeys(("segment_start", "segment_stall", "segment_end"), TIME),

@@ -25,7 +25,6 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.mpi.group_vectors import SharedGroupVectors
-from dsgd_bench.host.cpu_contention import CpuMeter
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Batches, Evaluation, Problem, sharing
 from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
@@ -40,6 +39,7 @@ from dsgd_bench.trial.groups.group_buckets import (
     part_length,
 )
 from dsgd_bench.trial.loading import BatchLoader, worker_batches
+from dsgd_bench.trial.rank_meter import RankMeter
 from dsgd_bench.trial.scoring.evaluation_team import RankTeam
 from dsgd_bench.trial.warm_up import warming_up
 
@@ -69,10 +69,10 @@ ACCUMULATE = 16
 
 
 class GroupCpuMeter:
-    """The `CpuMeter` of a group, which the leader starts and stops on all members."""
+    """The `RankMeter` of a group, which the leader starts and stops on all members."""
 
     def __init__(self, group: "RankGroup") -> None:
-        self._group, self._meter = group, CpuMeter(group.gather_world)
+        self._group, self._meter = group, RankMeter(group.gather_world)
 
     def start(self) -> None:
         """Start measuring."""
@@ -81,12 +81,13 @@ class GroupCpuMeter:
         self._meter.start()
 
     def stop(self) -> dict[str, float]:
-        """Return the trace variables, with the longest wait of any member."""
+        """Return the trace variables, with the largest values of any member."""
         if self._group.index == 0:
             self._group.exchange(Command.STOP_METER)
         variables = self._meter.stop()
-        waits = self._group.exchange(variables["core_wait"])
-        return variables | {"core_wait": max(wait for wait, _ in waits)}
+        own = variables["core_wait"], variables["compilations"]
+        waits, compilations = zip(*self._group.exchange(*own), strict=True)
+        return variables | {"core_wait": max(waits), "compilations": max(compilations)}
 
 
 class GroupGradient:

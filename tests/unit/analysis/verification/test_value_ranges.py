@@ -115,7 +115,7 @@ def test_reports_missing_variable_unless_it_is_optional(tmp_path, path, name):
     result = [
         each[0] for each in value_ranges.find_invalid_values(reader.open_trace(other))
     ]
-    if name.startswith(("marker_", "staging", "kernel_", "rdma_")) or (
+    if name.startswith(("marker_", "staging", "kernel_", "rdma_", "compil")) or (
         name
         in legacy.OPTIONAL_COLUMNS + legacy.VALIDATION_VARIABLES + legacy.CPU_VARIABLES
     ):
