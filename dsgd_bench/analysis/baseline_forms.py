@@ -16,6 +16,10 @@ def list_missing_forms(configs: Sequence[ConfigSummary]) -> list[str]:
     """Return the untried forms that suit a condition; each can follow "all-reduce"."""
     condition = configs[0].trial
     trials = [config.trial for config in configs if config.trial.is_all_reduce]
+    choices = [trial.choice for trial in trials if trial.choice and trial.choice.role]
+    if choices:  # the probes have predicted every form, also those that did not train
+        is_plain = all(choice.accumulations == [1] for choice in choices)
+        return ["with accumulation"] if is_plain and condition.has_random_delays else []
     has_run = {}
     if condition.has_random_delays:
         has_run["with accumulation"] = any(trial.accumulation > 1 for trial in trials)

@@ -33,7 +33,10 @@ def trial_id(trial: Trial) -> str:
     trial = with_first_paths(trial.with_former_update().with_open_form())
     if choice := trial.choice:
         options = tuple(structs.replace(x, tuning=None) for x in choice.options)
-        trial = structs.replace(trial, choice=structs.replace(choice, options=options))
+        choice = structs.replace(choice, options=options)
+        if choice.role:  # --add must find the trials that have already run
+            choice = structs.replace(choice, role="candidate")
+        trial = structs.replace(trial, choice=choice)
     trial = structs.replace(
         trial,
         sources={},  # pinned plug-in names already contain the source hashes

@@ -96,7 +96,7 @@ class CollectedTrials:
     user_loop : bool
         Whether the trials are runs of a user's own training loop.
     omitted : list of (Trial, str)
-        The trials that a benchmark has left out, each with the reason.
+        The trials that a benchmark or the probes have left out, each with the reason.
     benchmark_size : str
         The size of the benchmark that the trials belong to; empty if there is none.
     swept : tuple of SweptValue
@@ -315,6 +315,7 @@ def _select(study: CollectedTrials, viewpoint: Viewpoint) -> Collection[str]:
         loads=[load for name, load in loads.items() if name not in left_out],
         load_ids=[name for name in loads if name not in left_out],
         verified=[x for x in study.verified if x.trial_id not in left_out],
+        omitted=[x for x in study.omitted if trial_id(x[0]) not in left_out],
         unreadable=[x for x in study.unreadable if x[0] not in traces],
         unfinished=[x for x in study.unfinished if x not in others],
         unidentified=[x for x in study.unidentified if x[0] not in others],

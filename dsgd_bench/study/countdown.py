@@ -42,14 +42,14 @@ class Countdown:
         Number of trials that can run at a time.
     machine : Machine
         The machine that runs them, whose links enter their estimates.
-    has_probes : bool
-        Whether they are probes of forms.
+    purpose : (str, str) or None
+        The aim of trials that only prepare a study, and the noun for one of them.
     """
 
     def __init__(self) -> None:
         self.done, self.is_timed, self.has_rechecks = 0, False, False
         self.processes, self.machine = 1, Machine()
-        self.has_probes = False
+        self.purpose: tuple[str, str] | None = None
         self.models: list[str] = []
         self._left: dict[Hashable, tuple[Trial, float]] = {}
         self._training_seconds: dict[str, float] = {}

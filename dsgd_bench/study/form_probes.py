@@ -209,8 +209,9 @@ class _Choices:
             return trial
         if stored := self._find_decision(trial):
             chosen = trial.with_form(*stored.form)
-            if trial.contends:
-                chosen = structs.replace(chosen, choice=stored.choice)
+            if trial.contends and stored.choice:
+                made = structs.replace(stored.choice, role=choice.role)
+                chosen = structs.replace(chosen, choice=made)
             return chosen
         timings = self._time_forms(trial, choice) if choice.needs_probes else {}
         if timings is None:

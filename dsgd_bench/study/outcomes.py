@@ -23,10 +23,16 @@ from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace import benchmark_record
-from dsgd_bench.trace.trials import PROBES, TrialLocator
+from dsgd_bench.trace.trials import PROBES, SEARCHES, TrialLocator
 
 if TYPE_CHECKING:
     from dsgd_bench.study.standard.pilot import Pilot
+
+PURPOSES = {
+    PROBES: ("Choosing the forms", "probe"),
+    SEARCHES: ("Searching the learning rates", "run"),
+}
+"""The `Countdown.purpose` of the trials in a study's subfolders."""
 
 
 @dataclass(frozen=True)
@@ -135,7 +141,7 @@ class StudyOutcome:
 
     def __post_init__(self) -> None:
         self.countdown.machine = self.machine
-        self.countdown.has_probes = self.folder.name == PROBES
+        self.countdown.purpose = PURPOSES.get(self.folder.name)
 
     def is_settled(self, trial: Trial) -> bool:
         """Return whether a trial is finished, or has an omission that still holds."""

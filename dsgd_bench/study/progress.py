@@ -309,8 +309,9 @@ def describe_round(countdown: Countdown) -> list[str]:
     if not trials:
         return []
     count = pluralize(len(trials), "trial")
-    if countdown.has_probes:
-        count = f"Choosing the forms: {pluralize(len(trials), 'probe')}"
+    if countdown.purpose:
+        aim, noun = countdown.purpose
+        count = f"{aim}: {pluralize(len(trials), noun)}"
     if not countdown.is_timed:
         return [f"{count}; the duration is estimated once the first has finished."]
     duration = f"about {format_roughly(countdown.seconds_left)}"

@@ -364,7 +364,7 @@ def _hash_settings(study: Study) -> dict[str, str]:
     parts = {name: dict(tables.pop(name)) for name in OPTIONAL_TABLES if name in tables}
     # A command throttles the links according to the hosts of its largest size.
     parts.get(conditions.LARGE_MESSAGES, {}).pop("throttled", None)
-    for key in ("plain", "large_problem"):  # a command sets them, and they only add
+    for key in ("plain", "large_problem", "always"):  # a command sets them; they add
         parts.get(forms.FORMS, {}).pop(key, None)
     hashes = {}
     for name, part in (parts | {"study": tables}).items():

@@ -119,6 +119,11 @@ class Request:
         """Whether any of its trials has ended."""
         return any(x.progress is Progress.ENDED for x in self.candidates)
 
+    @property
+    def has_contenders(self) -> bool:
+        """Whether it had ``--contenders``, whose rates and omissions are its own."""
+        return any(x.trial.choice and x.trial.choice.role for x in self.candidates)
+
     def has_same_study(self, other: "Request") -> bool:
         """Return whether both studies are known, and agree in their common tables."""
         common = self.settings.keys() & other.settings.keys()
@@ -162,7 +167,8 @@ def _join_requests(
     for request in earlier:
         if request.has_same_study(latest):
             latest = replace(latest, settings={**request.settings, **latest.settings})
-        if not request.has_other_placement(latest):
+        is_alike = request.has_contenders == latest.has_contenders
+        if is_alike and not request.has_other_placement(latest):
             matching.append(_list_matching(request, latest))
 
     selected, later = list(latest.candidates), [latest.candidates]

@@ -49,6 +49,7 @@ def check_omitted_forms(collected: CollectedTrials) -> Iterator[str]:
             name_kind(trial.cell.row.partition(", ")[0])
             for trial, _ in collected.omitted
             if trial.choice
+            and not trial.contends
             and trial.mpi_ranks in sizes
             and trial.cell.is_per_node == is_per_node
         }
