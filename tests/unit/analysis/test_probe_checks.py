@@ -1,4 +1,4 @@
-"""The timing that is read from a probe with chosen steps."""
+"""The timing and the faults of probes with chosen steps and placements."""
 
 import pytest
 from msgspec import structs
@@ -7,6 +7,8 @@ from dsgd_bench.analysis import probe_checks
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.trial import BudgetSpec
 from tests.support.runs import synthetic
+from tests.support.runs.known_runs import change, disturb
+from tests.support.runs.report_verdicts import make_runs
 
 
 @pytest.fixture
@@ -49,3 +51,22 @@ def test_a_stall_takes_twice_the_median_and_adds_a_tenth(
     probe = read_probe(seconds, fabric)
     assert probe.has_stalled == (step is not None)
     assert probe.timing.step == pytest.approx(step or sum(seconds) / 8)
+
+
+@pytest.mark.parametrize(
+    ("alter", "stalls", "fraction"),
+    [
+        (list, [False], None),
+        (list, [True], 0.0),
+        (list, [True, True], None),  # the second attempt omits its stalled steps
+        (lambda runs: change(runs, "trial", nodes=2), [False], 0.0),
+        (lambda runs: change(runs, provenance={"transport": "mpi"}), [False], 0.0),
+        (lambda runs: disturb(runs, 0.25), [False], 0.75),
+    ],
+    ids=["sound", "stalled", "repeated", "nodes", "transport", "disturbed"],
+)
+def test_only_a_disturbance_bounds_the_effect_of_a_fault(alter, stalls, fraction):
+    runs = make_runs("allreduce", 1.0)
+    attempts = [probe_checks.Probe(*alter(runs), None, stalled) for stalled in stalls]
+    fault = probe_checks._find_fault(None, attempts, *runs)
+    assert (fault and fault.time_fraction) == fraction

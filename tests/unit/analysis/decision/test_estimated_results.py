@@ -252,3 +252,15 @@ def test_a_win_must_exceed_the_cost_of_shared_cores(fast, slow, lead, wins):
         change(simulated_row(slow), "times", sharing_cost=1.1 * 1.3),
     )
     assert winner == (fast if wins else None)
+
+
+def test_the_most_disturbed_loser_could_be_a_slower_form():
+    slower = disturb(simulated_row("allreduce-bucketed", 0.9), 0.5)
+    assert is_withheld(simulated_row("sgp", 1.5), simulated_row("allreduce"), slower)
+
+
+def test_the_simulated_rows_are_near_the_best_form_of_all_reduce():
+    times = {"allreduce": 1.0, "allreduce-bucketed": 9.0, "sgp": 1.0, "dasgd": 1.2}
+    rows = [measured_row(kind, 1 / seconds) for kind, seconds in times.items()]
+    candidates = list_candidates(single_verdict(*rows).configs)
+    assert {row.algorithm for row in candidates} == times.keys() - {"dasgd"}

@@ -12,7 +12,7 @@ from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.expected_times import ExpectedSamples, estimate_seconds
 from dsgd_bench.analysis.probe_checks import ProbeFault
 from dsgd_bench.analysis.ties import Closeness
-from tests.support.runs.known_runs import change, disturb, measured_row
+from tests.support.runs.known_runs import change, disturb, measured_row, with_settings
 from tests.support.runs.report_verdicts import (
     make_runs,
     single_verdict,
@@ -273,3 +273,88 @@ def test_the_expected_time_pools_the_run_with_the_seeds_of_a_search():
     assert estimate_seconds(config) == pytest.approx(8)
     pooled = estimate_seconds(config, ExpectedSamples(32.0, seeds=3))
     assert pooled == pytest.approx((8 * 128**3) ** (1 / 4))
+
+
+def test_one_invalid_run_of_several_makes_a_result_unreliable():
+    winner, loser = make_runs("sgp", 1.0, 1.0), make_runs("allreduce", 2.0, 2.0)
+    verdict = decide(winner, loser, invalid={loser[1].trial.id})
+    assert list_doubts(verdict) == [DoubtKind.INVALID]
+    assert (verdict.result.outcome, verdict.result.leader) == ("unreliable", None)
+
+
+def test_a_row_that_diverged_once_leaves_the_others_their_winner():
+    verdict = decide(make_runs("sgp", 1.0, 1.0, "diverged"), make_runs("allreduce", 2.0))
+    assert (verdict.no_winner, verdict.winner.algorithm) == (None, "allreduce")
+
+
+def test_the_worst_fault_of_a_row_and_the_most_disturbed_row_count():
+    winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
+    faults = [ProbeFault(None, "was disturbed", left) for left in (0.9, 0.2)]
+    verdict = decide(winner, loser, probe_faults={loser[0].trial.id: faults})
+    assert list_doubts(verdict) == [DoubtKind.FAULTY_PROBES]
+    verdict = decide(winner, disturb(loser, 0.9), disturb(make_runs("dasgd", 3.0), 0.5))
+    assert [doubt.disturbance.worst_rank for doubt in verdict.doubt_causes] == [0.9]
+
+
+def test_an_absent_trial_of_another_problem_is_no_rival():
+    (absent,) = with_settings(make_runs("dasgd", 1.0), {"problem.kind": "mlp"})
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", 2.0)
+    assert not list_doubts(decide(*rows, absent=[absent.trial]))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "outcome"),
+    [("allreduce", "sgp", "ahead"), ("sgp", "allreduce", "win")],
+)
+def test_a_rival_must_beat_only_all_reduce_but_that_every_rival(first, second, outcome):
+    undecided = make_runs("dasgd", 0.9, *[5.0] * 7)
+    rows = make_runs(first, *[1.0] * 8), make_runs(second, *[2.0] * 8), undecided
+    assert decide(*rows).result.outcome == outcome
+
+
+@pytest.mark.parametrize(("ratio", "close"), [(1.099, ["dasgd"]), (1.101, [])])
+def test_a_rival_within_a_tenth_of_the_best_one_is_named(ratio, close):
+    times = {"sgp": 2.0, "dasgd": 2 * ratio, "allreduce": 2.1}
+    result = decide(*(make_runs(kind, time) for kind, time in times.items())).result
+    assert [row.algorithm for row in result.close_rivals] == close
+
+
+@pytest.mark.parametrize(
+    ("cost", "repeats", "outcome"),
+    [
+        (0.99, 1, "no winner"),
+        (1.0, 1, "ahead"),
+        (1.5, 1, "ahead"),
+        (1.51, 1, "no winner"),
+        (1.51, 2, "ahead"),
+    ],
+)
+def test_one_run_of_a_workload_needs_credible_samples(cost, repeats, outcome):
+    rows = (
+        measured_row("sgp", 3.0, 2 * cost, repeats=repeats),
+        measured_row("allreduce", 1.0, 2.0, repeats=repeats),
+    )
+    workload = {"problem.workload": "model.py"}
+    result = decide(*(with_settings(row, workload) for row in rows)).result
+    assert (result.outcome, result.is_provisional) == (outcome, repeats == 1)
+    assert result.speedup == pytest.approx(3 / cost)
+
+
+def test_only_the_largest_size_is_offered_a_confirmation():
+    rows = []
+    for ranks in 2, 8:
+        for kind, seconds in ("sgp", 1.0), ("allreduce", 2.0):
+            runs = with_settings(make_runs(kind, seconds), {"ranks": ranks})
+            rows.append(change(runs, "trial", ranks=ranks, nodes=ranks))
+    remedies = [x.result.remedy for x in decide_conditions(summarize(*rows))]
+    assert remedies == ["repeats", "confirm"]
+
+
+@pytest.mark.parametrize(("later", "winner"), [(1.9, "sgp"), (2.1, "allreduce")])
+def test_the_runner_up_wins_on_further_seeds_that_it_shares(later, winner):
+    verdict = decide(
+        make_runs("sgp", 1.0, later, later),
+        make_runs("allreduce", 2.0, 2.0, 2.0),
+        make_runs("dasgd", 9.0),
+    )
+    assert verdict.winner.algorithm == winner

@@ -3,6 +3,7 @@
 import math
 from dataclasses import dataclass
 
+import numpy as np
 import pytest
 from msgspec import structs
 
@@ -13,12 +14,15 @@ from dsgd_bench.study.pilot import (
     baseline,
     derived_searches,
     other_searches,
+    rules,
     workload_search,
+    workload_table,
 )
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import Outcome
 
+STUDY = "problem.hidden=[4]", "slowdown.kind=none", "algorithm.kind=sgp"
 DIVERGES = None
 
 
@@ -41,8 +45,7 @@ def make_curve(needed, budget=20.0):
 
 @pytest.fixture(scope="module")
 def reference():
-    changes = ["problem.hidden=[4]", "slowdown.kind=none", "algorithm.kind=sgp"]
-    (trial,) = list_references(read_study("sweep", [*changes, "study.ranks=8"]))
+    (trial,) = list_references(read_study("sweep", [*STUDY, "study.ranks=8"]))
     return trial
 
 
@@ -144,6 +147,8 @@ def test_a_checked_rate_is_halved_while_that_helps(reference, count_epochs, rate
         (1.0, lambda lr, seed: 30 if lr == 1 and seed < 1 else 9, 1.0, 20),
         (1.0, lambda lr, seed: 30 if lr == 1 and seed < 2 else 9, 0.5, 20),
         (1.0, lambda *_: 30, 1.0, 40),
+        (1.0, lambda *_: 18, 1.0, 1.55 * 18),
+        (1.0, lambda lr, _: DIVERGES if lr > 0.2 else 10, 0.125, 20),
     ],
 )
 def test_a_check_raises_a_faster_rate_and_halves_one_that_fails(
@@ -153,13 +158,13 @@ def test_a_check_raises_a_faster_rate_and_halves_one_that_fails(
     (first_seed,) = runs.list_seeds(1, 1)
 
     def train(_, settings, **__):
-        return [make_curve(count_epochs(x.lr, x.seed - first_seed)) for x in settings]
+        needed = [count_epochs(x.lr / 4, x.seed - first_seed) for x in settings]
+        return list(map(make_curve, needed))
 
     monkeypatch.setattr(other_searches, "train", train)
-    found = other_searches.SearchTask(
-        runs, make_search("sgp"), reference, highest
-    ).run()
-    assert (found.lr, found.budget) == pytest.approx((lr, budget))
+    search = make_search("sgp", lr=4.0)  # the cases give multiples of this rate
+    found = other_searches.SearchTask(runs, search, reference, 4 * highest).run()
+    assert (found.lr / 4, found.budget) == pytest.approx((lr, budget))
 
 
 @pytest.mark.parametrize(
@@ -168,11 +173,11 @@ def test_a_check_raises_a_faster_rate_and_halves_one_that_fails(
 )
 def test_a_check_lowers_all_sizes_but_raises_only_up_to_its_own(factor, rates):
     """No rate is raised above all-reduce's, and two ranks need no check."""
-    rivals = [make_search("sgp", ranks) for ranks in (1, 2, 4, 8, 16)]
-    baselines = [make_search(ranks=4, lr=1.2), make_search(ranks=8, lr=2.0)]
-    results = {rivals[3]: make_search("sgp", lr=factor, budget=30)}
+    rivals = [make_search("sgp", ranks, lr=4.0) for ranks in (1, 2, 4, 8, 16)]
+    baselines = [make_search(ranks=4, lr=4.8), make_search(ranks=8, lr=8.0)]
+    results = {rivals[3]: make_search("sgp", lr=4 * factor, budget=30)}
     checked = other_searches.apply_checks(rivals + baselines, results)[1:5]
-    assert [search.lr for search in checked] == pytest.approx(rates)
+    assert [search.lr / 4 for search in checked] == pytest.approx(rates)
     assert [search.budget for search in checked] == pytest.approx([20, 30, 30, 30])
 
 
@@ -189,10 +194,17 @@ def test_matched_rates_are_equal_after_their_momentum():
 
 
 class ShippedSearches:
-    """A protocol in which all-reduce has the rate 0.4 on 8 ranks."""
+    """A protocol in which all-reduce has the rate 0.4 on 8 ranks, and SGP 0.1."""
+
+    def __init__(self):
+        self.settings = {}
 
     def read_searches(self):
-        return [make_search("sgp"), make_search(lr=0.4, momentum=0.9)]
+        return [
+            make_search("sgp", 1, lr=0.05, epochs=5, budget=10),
+            make_search("sgp", 8, lr=0.1, epochs=15, budget=30),
+            make_search(lr=0.4, momentum=0.9),
+        ]
 
 
 @pytest.mark.parametrize(("budget", "expected"), [(60, 150), (25, 125)])
@@ -219,3 +231,134 @@ def test_a_run_of_all_reduce_has_the_requested_global_batch(reference, batches):
     trial = PilotRuns(reference).build_baseline(batches, epochs=3.0)
     assert trial.ranks * trial.step_batch == batches * reference.problem.batch
     assert trial.budget.epochs == 3
+
+
+@pytest.mark.parametrize(("kind", "momentum"), [("sgd", 0.9), ("adamw", 0.0)])
+def test_only_sgd_takes_the_shipped_momentum(kind, momentum):
+    optimizer = OptimizerSpec(kind=kind)
+    assert derived_searches.find_momentum(8, optimizer, ShippedSearches()) == momentum
+
+
+@pytest.fixture
+def derive_table(reference, tmp_path):
+    """Return a function that gives SGP's table and the tasks of a workload's pilot.
+
+    All-reduce needs a tenth of its shipped rate and twice the epochs. A run of SGP then
+    finds half the derived rate, and three times the budget.
+    """
+
+    def derive(*changes):
+        tasks = []
+
+        def settle(task):
+            search = task.search
+            tasks.append((search.kind, search.ranks, search.accumulation, task.is_search))
+            if search.kind == "allreduce":
+                return search
+            return structs.replace(search, lr=search.lr / 2, budget=3 * search.budget)
+
+        study = read_study("sweep", [*STUDY, *changes])
+        runs = PilotRuns(reference, protocol=ShippedSearches(), tables=study.tables)
+        first = make_search(ranks=1, accumulation=8, lr=0.04, epochs=20, budget=40)
+        table = {}
+        for x in workload_table.derive_searches(study, runs, first, tmp_path, settle):
+            if x.kind == "sgp":
+                table[x.ranks, x.accumulation] = x.lr, x.epochs, x.budget
+        return table, tasks
+
+    return derive
+
+
+def test_a_check_corrects_the_sizes_from_three_ranks_to_its_own(derive_table):
+    table, tasks = derive_table("study.ranks=4,8")
+    assert tasks == [("sgp", 8, 1, False)]
+    assert table[2, 1] == pytest.approx((0.005, 20, 40))  # twice the batch of one rank
+    assert table[4, 1] == pytest.approx((0.005 / 2, 3 * 30, 3 * 60))
+    assert table[8, 1] == pytest.approx((0.01 / 2, 3 * 30, 3 * 60))
+    assert table[16, 1] == pytest.approx((0.01, 60, 120))
+    assert table[8, 4] == pytest.approx((0.01, 120, 240))
+
+
+def test_the_sizes_below_a_search_get_a_geometric_part_of_it(derive_table):
+    table, tasks = derive_table("study.ranks=32")
+    baselines = [("allreduce", 1, 16, True), ("allreduce", 1, 32, True)]
+    assert tasks == [*baselines, ("sgp", 32, 1, True)]
+    assert table[8, 1] == pytest.approx((0.01, 30, 60))
+    assert table[16, 1][0] == pytest.approx(0.01 / math.sqrt(2))
+    assert table[32, 1][0] == pytest.approx(0.01 / 2)
+
+
+@pytest.mark.parametrize(
+    ("changes", "batches", "rival"),
+    [
+        (["study.ranks=2"], [], []),
+        (["study.ranks=11"], [], [("sgp", 11, 1, True)]),  # below √2 times 8
+        (["study.ranks=4", "compute.accumulation=3"], [16], [("sgp", 4, 3, False)]),
+    ],
+)
+def test_all_reduce_is_searched_until_a_batch_is_near_the_largest(
+    derive_table, changes, batches, rival
+):
+    _, tasks = derive_table(*changes)
+    assert tasks == [("allreduce", 1, count, True) for count in batches] + rival
+
+
+def test_a_losing_run_ends_a_tenth_after_the_best_one(reference):
+    """The first rate needs 10 epochs, and two steps have 32 of the 1,536 samples."""
+    runs, _ = fake_runs(reference, lambda lr: 10 * max(lr, 1 / lr))
+    found = workload_search.run_search(runs, make_search(), reference, grows=False)
+    epochs = found.gradients * reference.problem.batch / 1536
+    assert epochs == pytest.approx(20 + 2 * (11 + 32 / 1536), abs=0.05)
+
+
+def train_with(final_loss, alone=lambda lr: 0.0):
+    """Return the runs of `rules`, given the final loss for a rate, length and seed."""
+
+    def train(lr, length, seed, *, is_alone=False):
+        final = alone(lr) if is_alone else final_loss(lr, length, seed)
+        return rules.LossCurve(np.array([0.0, 1.0]), np.array([10.0, final]))
+
+    return train
+
+
+def choose_shared_rate(train):
+    return rules.choose(train, None, has_target=True, has_budget=True).lr
+
+
+@pytest.mark.parametrize("best", [1 / 8, 1 / 4, 1 / 2])
+def test_a_shared_rate_is_half_the_best_one_of_the_worst_seed(best):
+    def final_loss(lr, length, seed):
+        if seed == 2:
+            return 2 - length + abs(math.log2(lr / best)) / 2
+        return abs(math.log2(4 * lr)) / 10
+
+    assert choose_shared_rate(train_with(final_loss)) == best / 2
+
+
+@pytest.mark.parametrize(("loss", "lr"), [(1.99, 1 / 8), (2.01, 1 / 16)])
+def test_a_full_run_must_beat_a_short_one_at_twice_its_rate(loss, lr):
+    def final_loss(lr, length, _seed):
+        return loss if length == 1 else 2 + abs(math.log2(4 * lr)) / 2
+
+    assert choose_shared_rate(train_with(final_loss)) == lr
+
+
+@pytest.mark.parametrize(
+    ("losses", "lr"),
+    [
+        ({1 / 8: 5.99, 1 / 16: 1.0}, 1 / 8),  # half of all-reduce's fall from 10 to 2
+        ({1 / 8: 6.01, 1 / 16: 1.0}, 1 / 16),
+        ({1 / 8: 6.01, 1 / 16: 7.0}, 1 / 8),  # a lower rate would not help
+    ],
+)
+def test_a_shared_rate_must_suit_a_single_worker(losses, lr):
+    def final_loss(lr, length, _seed):
+        return 1.0 if length == 1 else 2 + abs(math.log2(4 * lr)) / 2
+
+    assert choose_shared_rate(train_with(final_loss, losses.get)) == lr
+
+
+def test_a_written_rate_must_learn_on_every_seed():
+    train = train_with(lambda lr, _, seed: 11.0 if lr == 3 and seed == 2 else 1.0)
+    with pytest.raises(rules.NoAnswerError):
+        rules.choose(train, 3.0, has_target=False, has_budget=True)
