@@ -283,7 +283,9 @@ def test_one_invalid_run_of_several_makes_a_result_unreliable():
 
 
 def test_a_row_that_diverged_once_leaves_the_others_their_winner():
-    verdict = decide(make_runs("sgp", 1.0, 1.0, "diverged"), make_runs("allreduce", 2.0))
+    verdict = decide(
+        make_runs("sgp", 1.0, 1.0, "diverged"), make_runs("allreduce", 2.0)
+    )
     assert (verdict.no_winner, verdict.winner.algorithm) == (None, "allreduce")
 
 

@@ -33,6 +33,7 @@ from tests.support.studies.tuning_studies import ids
 
 OWN = "problem.hidden=[4]"
 SMALL = "study.ranks=8", "slowdown.kind=none"
+SLOW_IN_CI = pytest.mark.slow, pytest.mark.ci
 
 
 @pytest.fixture(autouse=True)
@@ -223,14 +224,12 @@ def test_the_momentum_of_a_written_rate_is_announced(monkeypatch):
     "written",
     [
         ["optimizer.lr=0.4"],
-        ["optimizer.lr=0.1,0.4"],
-        ["optimizer.momentum=0"],
-        ["optimizer.nesterov=false"],
-        ["algorithm.optimizer.lr=0.4"],
+        pytest.param(["optimizer.lr=0.1,0.4"], marks=SLOW_IN_CI),
+        pytest.param(["optimizer.momentum=0"], marks=SLOW_IN_CI),
+        pytest.param(["optimizer.nesterov=false"], marks=SLOW_IN_CI),
+        pytest.param(["algorithm.optimizer.lr=0.4"], marks=SLOW_IN_CI),
     ],
 )
-@pytest.mark.slow
-@pytest.mark.ci
 def test_a_written_rate_keeps_the_target_of_an_earlier_pilot(written, monkeypatch):
     def choose(*_, has_target, **__):
         return rules.Choice(0.1, None if has_target else 0.9)

@@ -252,7 +252,9 @@ def derive_table(reference, tmp_path):
 
         def settle(task):
             search = task.search
-            tasks.append((search.kind, search.ranks, search.accumulation, task.is_search))
+            tasks.append(
+                (search.kind, search.ranks, search.accumulation, task.is_search)
+            )
             if search.kind == "allreduce":
                 return search
             return structs.replace(search, lr=search.lr / 2, budget=3 * search.budget)
