@@ -1,16 +1,17 @@
 """Confirmation of a lead: the first seeds choose a pair, and only new seeds test it.
 
-The pair is the fastest row of a condition, and the form of all-reduce that is best on
-average. The test sees none of the runs that chose them, so it is one comparison,
-whatever the number of rows. The folder's `command_record` stores each confirmation.
+The pair is a rival and a form of all-reduce. A rival that leads is the fastest row, and
+any other member is the best of its side on average. The two-sided test sees none of the
+runs that chose them, so it is one comparison, whatever the number of rows. The folder's
+`command_record` stores each confirmation.
 
-A new pair is tested if another row beats the leader clearly or on every shared seed. It
-is also tested if another form of all-reduce beats the tested one on every shared seed,
-and was added later or has at least seven runs. The answer then still states the earlier
-result.
+A row that the choice has passed over counts again once it has at least seven runs, and
+a row that was added later counts at once. A new pair is tested if such a row beats the
+faster member clearly or on every shared seed, or beats the slower member of its own
+side on every shared seed. The answer then still states the earlier result.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from math import inf
@@ -34,7 +35,7 @@ NEW_SEEDS = unanimous_pairs(1)
 
 
 class Pair(NamedTuple):
-    """The two rows to compare."""
+    """The best rival and the best all-reduce; either may be ahead."""
 
     leader: ConfigSummary
     baseline: ConfigSummary
@@ -47,13 +48,13 @@ class Confirmation:
     Attributes
     ----------
     leader, baseline : ConfigSummary
-        The pair, with all their runs.
+        The best rival and the best all-reduce, with all their runs.
     stored : ConfirmationRecord
         The ids and the seeds of its trials.
     is_complete : bool
         Whether both rows have a result on every new seed.
     is_superseded : bool
-        Whether later runs have shown another form of all-reduce to be faster.
+        Whether later runs have found a faster replacement for a row of the pair.
     """
 
     leader: ConfigSummary
@@ -65,15 +66,42 @@ class Confirmation:
     @cached_property
     def lead(self) -> Lead:
         """The lead over the baseline on the new seeds."""
-        leader, baseline = (
-            select_seeds(config, self.stored.seeds)
-            for config in (self.leader, self.baseline)
+        return self._measure_lead(self.leader, self.baseline)
+
+    @cached_property
+    def faster_lead(self) -> Lead:
+        """The lead of the `faster` row over the other one on the new seeds."""
+        if self.is_reversed:
+            return self._measure_lead(self.baseline, self.leader)
+        return self.lead
+
+    def _measure_lead(self, config: ConfigSummary, other: ConfigSummary) -> Lead:
+        own, others = (select_seeds(row, self.stored.seeds) for row in (config, other))
+        return replace(measure_lead(own, others, candidates=2), over=other)
+
+    @property
+    def faster(self) -> ConfigSummary:
+        """The row that was faster on the new seeds; of equal ones, the rival."""
+        return self.baseline if self.is_reversed else self.leader
+
+    @property
+    def is_reversed(self) -> bool:
+        """Whether all-reduce was the faster row on the new seeds."""
+        return self.lead.ratio is not None and self.lead.ratio.value > 1.0
+
+    @property
+    def had_lead(self) -> bool:
+        """Whether the rival was clearly ahead on the pair's other seeds."""
+        seeds = self.leader.group.seeds & self.baseline.group.seeds
+        if not (seeds := seeds - set(self.stored.seeds)):
+            return False
+        return _leads(
+            select_seeds(self.leader, seeds), select_seeds(self.baseline, seeds)
         )
-        return replace(measure_lead(leader, baseline, candidates=2), over=self.baseline)
 
     @property
     def has_held(self) -> bool:
-        """Whether the leader was the faster row on the new seeds too."""
+        """Whether the rival was the faster row on the new seeds."""
         return self.lead.ratio is not None and self.lead.ratio.value < 1.0
 
     @property
@@ -101,46 +129,64 @@ def choose_pair(
     configs: Sequence[ConfigSummary],
     earlier: Sequence[Confirmation] = (),
     expected: Mapping[str, ExpectedSamples] | None = None,
+    *,
+    tests_all: bool = False,
 ) -> Pair | None:
     """Return the pair that a new confirmation would test in a condition.
 
-    There is none without a lead that counts, or if an `earlier` confirmation has
-    tested it. See `choose_best_on_average` for `expected`.
+    There is none if an `earlier` confirmation has tested it. A side must lead, unless
+    the command `tests_all` conditions, or the rows are those of ``--contenders``. See
+    `choose_best_on_average` for `expected`.
     """
     first = _find_first_rows(configs)
     if first is None or find_standing(configs, earlier):
         return None
-    leader_id = first.leader.trial.config_id
-    own = [x for x in earlier if x.leader.trial.config_id == leader_id]
+    rivals, forms = _split_sides(configs)
+    tests_all |= any(x.trial.choice and x.trial.choice.role for x in configs)
+    if tests_all or _leads(first.baseline, first.leader):
+        rival = choose_best_on_average(rivals, expected or {})
+    elif _leads(first.leader, first.baseline):
+        rival = first.leader
+    else:
+        return None
+    own = [x for x in earlier if x.leader.trial.config_id == rival.trial.config_id]
     if not all(confirmation.is_superseded for confirmation in own):
         return None
     tested = {confirmation.baseline.trial.config_id for confirmation in own}
-    forms = [
-        config
-        for config in sort_by_time(configs)
-        if config.can_win
-        and config.trial.is_all_reduce
-        and config.trial.config_id not in tested
-    ]
-    if not forms:
+    untested = [form for form in forms if form.trial.config_id not in tested]
+    if not untested:
         return None
-    return Pair(first.leader, choose_best_on_average(forms, expected or {}))
+    return Pair(rival, choose_best_on_average(untested, expected or {}))
+
+
+def _split_sides(
+    configs: Sequence[ConfigSummary],
+) -> tuple[list[ConfigSummary], list[ConfigSummary]]:
+    """Return the rivals and the forms of all-reduce that can win, fastest first."""
+    ranking = sort_by_time([x for x in configs if x.can_win and x.has_result])
+    rivals = [config for config in ranking if not config.trial.is_all_reduce]
+    forms = [config for config in ranking if config.trial.is_all_reduce]
+    return rivals, forms
 
 
 def _find_first_rows(configs: Sequence[ConfigSummary]) -> Pair | None:
-    """Return the fastest row and all-reduce on the shared seeds, if the lead counts."""
-    ranking = sort_by_time([config for config in configs if config.can_win])
-    baselines = [config for config in ranking if config.trial.is_all_reduce]
-    if not baselines or not 0.0 < median_seconds(ranking[0]) < inf:
+    """Return each side's fastest row, unless one meets the target at the start."""
+    rivals, forms = _split_sides(configs)
+    if not (rivals and forms):
         return None
-    leader, baseline = (
-        select_seeds(config, config.compared.seeds)
-        for config in (ranking[0], baselines[0])
-    )
-    speedup = paired_speedup(leader, baseline)
-    if speedup < 1 + TOLERANCE or is_due_to_shared_cores(leader, baseline, speedup):
-        return None
-    return Pair(ranking[0], baselines[0])
+    pair = Pair(rivals[0], forms[0])
+    return pair if min(map(median_seconds, pair)) > 0.0 else None
+
+
+def _leads(config: ConfigSummary, other: ConfigSummary) -> bool:
+    """Return whether a row has a lead that counts, on the seeds that all rows share."""
+    if not 0.0 < median_seconds(config) < median_seconds(other):
+        return False
+    config, other = (select_seeds(row, row.compared.seeds) for row in (config, other))
+    speedup = paired_speedup(config, other)
+    if speedup < 1 + TOLERANCE:
+        return False
+    return not is_due_to_shared_cores(config, other, speedup)
 
 
 def find_confirmations(
@@ -161,25 +207,43 @@ def find_confirmations(
         )
         # Finished trials may be absent from an answer, as after another placement.
         if is_complete or not stored.finished.issuperset(record.trials):
-            is_superseded = _has_faster_form(configs, baseline, record.forms)
-            found.append(
-                Confirmation(leader, baseline, record, is_complete, is_superseded)
+            confirmation = Confirmation(
+                leader, baseline, record, is_complete, is_superseded=False
             )
+            is_superseded = _is_superseded(configs, confirmation)
+            found.append(replace(confirmation, is_superseded=is_superseded))
     return found
 
 
-def _has_faster_form(
-    configs: Sequence[ConfigSummary], baseline: ConfigSummary, known: Collection[str]
+def _is_superseded(
+    configs: Sequence[ConfigSummary], confirmation: Confirmation
 ) -> bool:
-    """Return whether an all-reduce that is new, or has many seeds, always beat it."""
-    for config in configs:
-        if config is baseline or not (config.can_win and config.trial.is_all_reduce):
-            continue
-        is_new = not any(run.trial.id in known for run in config.group.runs)
-        has_evidence = is_new or len(config.group.runs) > NEW_SEEDS
-        if has_evidence and _is_always_faster(config, baseline):
-            return True
+    """Return whether the baseline, or a rival that lost, has a faster replacement."""
+    replaceable = [confirmation.baseline]
+    if confirmation.is_complete and confirmation.is_reversed:
+        replaceable.append(confirmation.leader)
+    for config in _list_challengers(configs, confirmation):
+        for row in replaceable:
+            is_same_side = config.trial.is_all_reduce == row.trial.is_all_reduce
+            if is_same_side and _is_always_faster(config, row):
+                return True
     return False
+
+
+def _list_challengers(
+    configs: Sequence[ConfigSummary], confirmation: Confirmation
+) -> list[ConfigSummary]:
+    """Return the rows outside the pair that are new, or have many runs."""
+    challengers = []
+    for config in configs:
+        is_member = config is confirmation.leader or config is confirmation.baseline
+        if is_member or not config.can_win:
+            continue
+        runs = config.group.runs
+        is_new = not any(run.trial.id in confirmation.stored.forms for run in runs)
+        if is_new or len(runs) > NEW_SEEDS:
+            challengers.append(config)
+    return challengers
 
 
 def _is_always_faster(first: ConfigSummary, other: ConfigSummary) -> bool:
@@ -190,34 +254,30 @@ def _is_always_faster(first: ConfigSummary, other: ConfigSummary) -> bool:
 def find_standing(
     configs: Sequence[ConfigSummary], confirmations: Sequence[Confirmation]
 ) -> Confirmation | None:
-    """Return the latest complete confirmation whose leader no row has overtaken.
-
-    A row overtakes a lead that has held only clearly, or on every shared seed.
-    """
+    """Return the latest complete confirmation whose faster row none has overtaken."""
     for confirmation in reversed(confirmations):
-        leader = confirmation.leader
-        is_ranked = leader.can_win and median_seconds(leader) < inf
-        if confirmation.is_superseded or not (confirmation.is_complete and is_ranked):
+        if confirmation.is_superseded or not confirmation.is_complete:
             continue
-        faster = [
-            config
-            for config in configs
-            if config.can_win and median_seconds(config) < median_seconds(leader)
-        ]
-        if not any(_overtakes(config, confirmation) for config in faster):
+        first = confirmation.faster
+        if not (first.can_win and median_seconds(first) < inf):
+            continue
+        challengers = _list_challengers(configs, confirmation)
+        if not any(_overtakes(config, first) for config in challengers):
             return confirmation
     return None
 
 
-def _overtakes(config: ConfigSummary, confirmation: Confirmation) -> bool:
-    leader = confirmation.leader
-    # Simulated seeds have chosen the leader over a row that was faster in few runs.
-    is_simulated = all(_has_seeds(row) for row in (config, leader))
-    if confirmation.has_held and is_simulated and len(config.group.runs) < NEW_SEEDS:
+def _overtakes(config: ConfigSummary, first: ConfigSummary) -> bool:
+    """Return whether a row beats a confirmed one clearly, or on every shared seed."""
+    if median_seconds(config) >= median_seconds(first):
         return False
-    if not confirmation.has_held or _is_always_faster(config, leader):
+    # Simulated seeds have chosen the pair over a row that was faster in few runs.
+    is_simulated = _has_seeds(config) and _has_seeds(first)
+    if is_simulated and len(config.group.runs) < NEW_SEEDS:
+        return False
+    if _is_always_faster(config, first):
         return True
-    return find_closeness(config, measure_lead(config, leader, candidates=2)) is None
+    return find_closeness(config, measure_lead(config, first, candidates=2)) is None
 
 
 def _has_seeds(config: ConfigSummary) -> bool:
@@ -258,7 +318,7 @@ def _infer_from_counts(
             return None
         firsts.append(select_seeds(config, seeds))
     firsts = share_seeds(firsts)
-    if (pair := _find_first_rows(firsts)) is None:
+    if (pair := _find_first_rows(firsts)) is None or not _leads(*pair):
         return None
     own_runs = {
         id(x): runs[id(config)] for x, config in zip(firsts, configs, strict=True)

@@ -24,7 +24,7 @@ from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.expected_times import ExpectedSamples
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.selection.folder import Viewpoint
-from dsgd_bench.config.cells import problem_parts, protocols, resolve, searches
+from dsgd_bench.config.cells import forms, problem_parts, protocols, resolve, searches
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
 from dsgd_bench.io.update_lock import lock_records
@@ -94,7 +94,7 @@ def plan_confirmation(
             for trials in zip(*rows, strict=True):
                 added.update((trial_id(trial), trial) for trial in trials)
     if not has_lead:
-        printing.print_stderr("no clear lead over all-reduce to confirm")
+        printing.print_stderr("no clear lead to confirm")
     return list(added.values())
 
 
@@ -112,12 +112,16 @@ def _plan_new(study: Study, folder: Path, verdict: Verdict) -> tuple[Pair, Runs]
         seeds = {trial.seed for trial in study.trials}
         if all(config.group.seeds >= seeds for config in configs):
             configs = [select_seeds(config, seeds) for config in configs]
+    options = forms.read_options(study.tables)
+    tests_all = bool(options and options.contenders)
+    tests_all |= any(trial.contends for trial in study.trials)
     if result.basis is Basis.SIMULATED_SEEDS and result.rival and result.baseline:
-        has_lead = (result.speedup or 0.0) >= 1 + TOLERANCE
-        pair = Pair(result.rival, result.baseline) if has_lead else None
+        speedup = result.speedup or 1.0
+        has_lead = max(speedup, 1 / speedup) >= 1 + TOLERANCE
+        pair = Pair(result.rival, result.baseline) if has_lead or tests_all else None
     else:
         expected = _find_expected_samples(study, folder, configs)
-        pair = choose_pair(configs, earlier, expected)
+        pair = choose_pair(configs, earlier, expected, tests_all=tests_all)
     if pair is None:
         return None
     seen = [run.trial for row in pair for run in row.compared.runs]
@@ -132,13 +136,12 @@ def _plan_new(study: Study, folder: Path, verdict: Verdict) -> tuple[Pair, Runs]
 def _find_expected_samples(
     study: Study, folder: Path, configs: Sequence[ConfigSummary]
 ) -> dict[str, ExpectedSamples]:
-    """Return the samples that the forms of all-reduce needed in their searches."""
+    """Return the samples that the rows needed in their searches."""
     places, expected = TrialLocator(folder), {}
-    forms = [config for config in configs if config.trial.is_all_reduce]
     for part in problem_parts.split_study(study):
         piloted = resolve.read_searches(part.tables)
         requested = {trial_id(trial): trial for trial in part.trials}
-        for config in forms:
+        for config in configs:
             planned = _find_trial(config, requested)
             # Only the stored trial has the form that its probes chose.
             trial = read_trial(places.of(planned)) if planned else None
@@ -151,6 +154,9 @@ def read_searched_samples(
     trial: Trial, piloted: Sequence[protocols.Search] = ()
 ) -> ExpectedSamples | None:
     """Return those of a trial's search, if that had the same batch and target."""
+    own = trial.choice.search if trial.choice else None
+    if own and own.mean_epochs:
+        return ExpectedSamples(own.mean_epochs, len(own.epochs))
     if not trial.protocol or trial.origins.get("rate") not in ("searched", "pilot"):
         return None
     search = searches.find_pilot_search(trial, piloted) if piloted else None
@@ -194,8 +200,8 @@ def _store(
         (row.trial.id, *map(trial_id, own))
         for row, own in zip(pair, trials, strict=True)
     )
-    forms = tuple(config.trial.id for config in configs if config.trial.is_all_reduce)
-    record = ConfirmationRecord(leader, baseline, tuple(runs), forms)
+    known = tuple(config.trial.id for config in configs)
+    record = ConfirmationRecord(leader, baseline, tuple(runs), known)
     try:
         with lock_records(folder):
             command_record.add_confirmation(folder, record)

@@ -24,6 +24,7 @@ def add_confirm_option(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--confirm",
         action="store_true",
-        help="where an algorithm leads at the largest size, test it against the best "
-        "all-reduce on six new seeds; it can also be added afterwards",
+        help="test the best rival against the best all-reduce on six new seeds, where "
+        "either leads at the largest size, and with --contenders in every condition; "
+        "it can also be added afterwards",
     )

@@ -159,8 +159,9 @@ def _judge_leads(
     for lead in leads:
         if any(row is lead.over for row in verdict.leaders):
             return Outcome.TOO_CLOSE
-    # A rival must beat the best all-reduce, and any other winner all of its opponents.
-    tested = leads[:1] if is_over_all_reduce else leads
+    # A rival must beat the best all-reduce, and a confirmed winner its tested opponent.
+    # Any other winner must beat all of its opponents.
+    tested = leads[:1] if is_over_all_reduce or verdict.has_confirmation else leads
     if all(lead.significant for lead in tested):
         return Outcome.WIN
     return Outcome.AHEAD

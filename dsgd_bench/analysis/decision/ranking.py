@@ -88,25 +88,21 @@ def _rank(
 ) -> tuple[tuple[ConfigSummary, ...], Lead | None]:
     """Return a condition's rows, best first, and any lead that new seeds have tested.
 
-    The seeds that all rows share give the order. A standing `confirmation` keeps its
-    leader first, and its baseline ahead of the other forms of all-reduce.
+    The seeds that all rows share give the order. A standing `confirmation` puts its
+    faster row first, and its slower row ahead of the others of that side.
     """
     ranking = sorted(configs, key=_rank_key)
-    if confirmation:
-        baseline = confirmation.baseline
-        place = next(i for i, row in enumerate(ranking) if row.trial.is_all_reduce)
-        if baseline.can_win and median_seconds(baseline) < inf:
-            ranking[place:] = _put_first(baseline, ranking[place:])
-        if confirmation.has_held:
-            ranking = _put_first(confirmation.leader, ranking)
-    if not (confirmation and confirmation.has_held):
-        ranking = _apply_further_seeds(ranking)
-    if confirmation is None or list_contenders(ranking)[0] is not confirmation.leader:
-        return tuple(ranking), None
-    lead = confirmation.lead
+    if confirmation is None:
+        return tuple(_apply_further_seeds(ranking)), None
+    lead, first = confirmation.faster_lead, confirmation.faster
+    second = lead.over
+    if second.can_win:
+        side = [row.trial.is_all_reduce for row in ranking]
+        place = side.index(second.trial.is_all_reduce)
+        ranking[place:] = _put_first(second, ranking[place:])
+    ranking = _put_first(first, ranking)
     if confirmation.has_later_repeats:  # the test of all runs may then know more
-        forms = len(list_contenders(configs))
-        of_all_runs = measure_lead(confirmation.leader, confirmation.baseline, forms)
+        of_all_runs = measure_lead(first, second, len(list_contenders(configs)))
         if of_all_runs.significant or not lead.significant:
             return tuple(ranking), None
     return tuple(ranking), lead
@@ -160,8 +156,8 @@ def _compare_rows(
     tested = tuple(_test_row(winner, rival, forms, confirmed) for rival in rivals)
     for rival, lead in zip(rivals, tested, strict=True):
         closeness = find_closeness(winner, lead)
-        if confirmed and rival.trial.is_all_reduce and rival is not confirmed.over:
-            closeness = None  # the baseline, which is better on average, stands for it
+        if confirmed and _stands_for(confirmed.over, rival):
+            closeness = None
         if closeness is Closeness.EQUAL:
             tied.append(rival)
         elif closeness:
@@ -193,6 +189,12 @@ def _compare_rows(
         close_lead = lead if baselines and baselines[0] is lead.over else None
         verdict = replace(verdict, closeness=closeness, close_lead=close_lead)
     return replace(verdict, lead=_choose_lead(verdict.leaders, leads, unresolved))
+
+
+def _stands_for(tested: ConfigSummary, other: ConfigSummary) -> bool:
+    """Return whether `other` is on the side of `tested`, which is better on average."""
+    is_same_side = other.trial.is_all_reduce == tested.trial.is_all_reduce
+    return is_same_side and other is not tested
 
 
 def _test_row(

@@ -73,7 +73,7 @@ class Verdict:
     close_lead : Lead or None
         The lead over the best all-reduce, if that is `close`.
     has_confirmation : bool
-        Whether the lead over all-reduce is that of new seeds.
+        Whether new seeds give the lead over the other side.
     confirmations : tuple of Confirmation
         The condition's confirmations, complete or not, with the latest one last.
     estimate : SpeedupEstimate, WithheldEstimate or None
@@ -138,10 +138,12 @@ class Verdict:
 
     @property
     def unconfirmed(self) -> ConfigSummary | None:
-        """The leader of the first seeds, if the new ones left it no clear lead."""
+        """The rival that led at first, if the new seeds left it no clear lead."""
         for confirmation in reversed(self.confirmations if self.winner else ()):
             if not confirmation.is_complete:
                 continue
+            if not confirmation.had_lead:
+                return None
             if confirmation.leader is self.winner:
                 return None if self.beats_all_reduce else confirmation.leader
             return None if confirmation.has_held else confirmation.leader

@@ -40,10 +40,65 @@ def test_the_first_seed_chooses_the_leader_and_the_best_all_reduce():
     assert (leader.name, baseline.name) == ("AD-PSGD", "bucketed all-reduce")
 
 
-@pytest.mark.parametrize("seconds", [0.95, 2.0, None])
+@pytest.mark.parametrize("seconds", [0.95, 1.05, "crashed"])
 def test_nothing_is_repeated_without_a_lead(seconds):
     verdict = single_verdict(make_runs("sgp", seconds), make_runs("allreduce", 1.0))
     assert choose_pair(verdict.configs) is None
+
+
+@pytest.mark.parametrize(("rival", "baseline"), [(1.0, 1.05), (None, None)])
+def test_contenders_are_tested_whatever_their_first_run_showed(rival, baseline):
+    verdict = single_verdict(make_runs("sgp", rival), make_runs("allreduce", baseline))
+    assert choose_pair(verdict.configs) is None
+    assert choose_pair(verdict.configs, tests_all=True).leader.name == "SGP"
+
+
+@pytest.mark.parametrize("seconds", [2.0, None])
+def test_a_lead_of_all_reduce_is_tested_too(seconds):
+    verdict = single_verdict(make_runs("sgp", seconds), make_runs("allreduce", 1.0))
+    rival, baseline = choose_pair(verdict.configs)
+    assert (rival.name, baseline.name) == ("SGP", "all-reduce")
+    assert verdict.result.remedy == "confirm"
+
+
+def test_a_lucky_seed_does_not_choose_the_rival_that_is_behind():
+    """SGP is faster per sample, and needs as many on average."""
+    configs = single_verdict(
+        make_runs("allreduce", 1.0),
+        make_runs("sgp", 2.1, epochs=1.05),
+        make_runs("adpsgd", 2.0, epochs=0.8),
+    ).configs
+    expected = {x.trial.config_id: ExpectedSamples(1.0, seeds=20) for x in configs}
+    assert choose_pair(configs, (), expected).leader.name == "SGP"
+
+
+def confirm_one_of_two(first_seconds, new_seconds, *added):
+    """Confirm SGP against all-reduce, which takes 1 s; AD-PSGD was passed over."""
+    return single_verdict(
+        make_runs("sgp", first_seconds, *[new_seconds] * NEW_SEEDS),
+        make_runs("allreduce", *[1.0] * (1 + NEW_SEEDS)),
+        make_runs("adpsgd", 0.7),
+        *added,
+        stored=store_confirmation("sgp", "allreduce", ("sgp", "allreduce", "adpsgd")),
+    )
+
+
+@pytest.mark.parametrize("first_seconds", [0.8, 1.0, 1.5])
+@pytest.mark.parametrize(("seconds", "winner"), [(0.5, "SGP"), (2.0, "all-reduce")])
+def test_the_new_seeds_decide_whichever_side_led(first_seconds, seconds, winner):
+    verdict = confirm_one_of_two(first_seconds, seconds)
+    result = verdict.result
+    assert (result.winner.name, result.basis) == (winner, "new seeds")
+    assert (result.rival.name, result.speedup) == ("SGP", pytest.approx(1 / seconds))
+    assert bool(verdict.unconfirmed) == (first_seconds < 1.0 < seconds)
+    assert choose_pair(verdict.configs, verdict.confirmations) is None
+
+
+@pytest.mark.parametrize(("seconds", "is_tested"), [(0.6, True), (1.6, False)])
+def test_a_later_rival_is_tested_if_it_beats_the_one_that_lost(seconds, is_tested):
+    verdict = confirm_one_of_two(1.5, 2.0, make_runs("dasgd", seconds))
+    pair = choose_pair(verdict.configs, verdict.confirmations)
+    assert (pair and pair.leader.name) == ("DASGD" if is_tested else None)
 
 
 @pytest.mark.parametrize(

@@ -85,7 +85,9 @@ def test_a_request_replaces_too_few_seeds_by_the_usual_number(simulate, finished
     assert {len(x.epochs) for x in simulate().values()} == {simulated_seeds.SEEDS}
 
 
-@pytest.mark.parametrize(("rival", "is_planned"), [(0.9, True), (30.0, False)])
+@pytest.mark.parametrize(
+    ("rival", "is_planned"), [(0.9, True), (1.05, False), (30.0, True)]
+)
 def test_a_confirmation_tests_the_lead_of_the_estimate(
     finished, monkeypatch, rival, is_planned
 ):
