@@ -89,6 +89,7 @@ def _load_study(
     arguments: argparse.Namespace, changes: Sequence[str], node_sizes: Sequence[int]
 ) -> "Study":
     from dsgd_bench.config import networks
+    from dsgd_bench.config.cells import open_forms
     from dsgd_bench.study import allocation, loader
 
     if "submitted_study" in arguments:  # in a pilot's job
@@ -106,12 +107,15 @@ def _load_study(
     node_options.check_job_nodes(arguments.node_gpus, job)
     overrides = [*arguments.set, *changes]
     try:
-        return loader.read_study(
+        study = loader.read_study(
             arguments.study, overrides, node_sizes=sizes, allocation=job
         )
     except ConfigError:  # its message blames the study file
         benchmark_options.check_plugin_options(arguments)
         raise
+    if getattr(arguments, "tune", False):  # before any pilot or job
+        open_forms.check_tunable(study)
+    return study
 
 
 def describe_site(arguments: argparse.Namespace) -> "Site":

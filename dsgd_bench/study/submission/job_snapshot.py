@@ -27,6 +27,7 @@ from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.submission import source_store
 from dsgd_bench.trace.command_record import without_code
+from dsgd_bench.trace.trials import PILOT_RUNS, PROBES, SEARCHES
 
 SNAPSHOT_FILE = "trials.jsonl"
 """File in a job's folder with one resolved trial per line."""
@@ -46,6 +47,8 @@ MAX_COPIED_BYTES = 256 * 2**20
 
 def input_store(study_folder: Path) -> Path:
     """Return the folder with the copies of inputs, given a study's results folder."""
+    if study_folder.name in (PROBES, PILOT_RUNS, SEARCHES):
+        study_folder = study_folder.parent
     return study_folder / JOBS_FOLDER / "inputs"
 
 

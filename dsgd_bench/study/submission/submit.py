@@ -26,7 +26,7 @@ from dsgd_bench.config.standard.benchmark_forms import identify_job, split_alter
 from dsgd_bench.config.standard.confirming_trials import is_confirming
 from dsgd_bench.errors import ConfigError, DsgdError, LaunchError, TraceError
 from dsgd_bench.io import files, printing
-from dsgd_bench.io.phrases import inflect, pluralize
+from dsgd_bench.io.phrases import inflect, join_names, pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.job import Job
@@ -40,7 +40,13 @@ from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.study.standard.omission_forecast import forecast_omissions
 from dsgd_bench.study.standard.stale_omissions import did_not_fit
-from dsgd_bench.study.submission import disk_use, gpu_estimate, job_snapshot, pilot_job
+from dsgd_bench.study.submission import (
+    contender_jobs,
+    disk_use,
+    gpu_estimate,
+    job_snapshot,
+    pilot_job,
+)
 from dsgd_bench.study.submission.confirming_jobs import add_confirmation
 from dsgd_bench.study.submission.replaced_jobs import describe_replaced_jobs
 from dsgd_bench.trace import trials
@@ -157,10 +163,12 @@ def plan_submission(
         if failed or _requests_other_nodes(submission, places.of(trial))
     }
     if not any(trial.cell.is_per_node for trial in planned):  # no form can beat these
-        reopened |= {identify_form(trial) for trial in planned if trial.choice}
+        reopened |= {identify_form(x) for x in planned if x.choice and not x.contends}
+    contending = set(map(trial_id, contender_jobs.find_reopened(planned, places)))
     for trial in (*planned, *added):
         folder = places.of(trial)
         is_reopened = folder.omitted.exists() and identify_form(trial) in reopened
+        is_reopened |= trial_id(trial) in contending
         names = {trial_id(trial), folder.name}  # the folder may have a legacy id
         if trial_id(trial) in resubmit:
             to_submit.append(trial)
@@ -201,10 +209,15 @@ def _describe_added_runs(groups: Sequence[TrialGroup]) -> Iterator[str]:
     added = []
     if any(trial.is_open for group in groups for trial in group.trials):
         added.append("short probes before the trials")
+    has_contenders = any(x.contends for group in groups for x in group.trials)
+    if has_contenders:
+        added.append("a workload's searches of learning rates")
     if any(group.confirms for group in groups):
-        added.append(f"{2 * NEW_SEEDS} more trials for each lead at the largest size")
+        added.append(f"{2 * NEW_SEEDS} more trials for each condition to confirm")
     if added:
-        yield f"the estimate includes {' and '.join(added)}"
+        yield f"the estimate includes {join_names(added)}"
+    if has_contenders:
+        yield "of these trials, only those train that the probes predict could win"
 
 
 def _describe_benchmark(
@@ -318,8 +331,8 @@ def _group_by_size(
     submission: Submission, to_group: Sequence[Trial]
 ) -> list[TrialGroup]:
     """Group trials by their numbers of ranks and nodes, in ascending order."""
-    batch = submission.batch
     by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
+    to_group = contender_jobs.add_competitors(submission.study, to_group)
     study = structs.replace(submission.study, trials=tuple(to_group))
     for cost in estimate_job_costs(study, submission.machine):
         by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
@@ -333,6 +346,9 @@ def _group_by_size(
         checkpoints = [disk_use.estimate_checkpoint_bytes(cost) for cost in members]
         resumes = submission.machine.when_stopped != "rerun"
         added = _estimate_confirmations(submission, members)
+        batch = submission.batch
+        if batch.array > 1 and any(cost.trial.contends for cost in members):
+            batch = structs.replace(batch, array=1)  # its stages follow each other
         group = TrialGroup(
             trials=tuple(cost.trial for cost in members),
             seconds=None if seconds is None else seconds + added,
