@@ -112,8 +112,7 @@ def add_study_arguments(
         type=argument_types.parse_node_counts,
         action=_NodesAction,
         metavar="N,N,...",
-        help="numbers of nodes, which replace the ranks of the study (default: from "
-        "the study)",
+        help="run on each of these numbers of nodes (default: the sizes of the study)",
     )
     command.add_argument(
         "--size",

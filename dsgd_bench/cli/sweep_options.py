@@ -14,7 +14,8 @@ only the key. To add an option of the sweep:
    that it implies belong in `config.overrides.model_options`, other changes of the
    tables in `config.overrides.passes`, and whatever depends on the machine in
    `study.preparation`.
-5. Add a test in ``tests/unit/config/overrides``, and run ``make reference``.
+5. List it in `HELP_GROUPS`, with a help text of one sentence.
+6. Add a test in ``tests/unit/config/overrides``, and run ``make reference``.
 
 An option that sets no key has a module of its own, such as `repeat_option` for
 ``--confirm``.
@@ -42,6 +43,18 @@ MODEL_KEYS = {
     "--add": "benchmark.add",
 }
 """The options that the standard benchmark shares, with their keys in other studies."""
+
+HELP_GROUPS = {
+    "the sweep": (
+        *("--algorithms", "--slowdowns", "--nodes", "--contenders", "--confirm"),
+        *("--probe-forms", "--add", "--add-set"),
+    ),
+    "your model (several numbers, as in --batch 8,16, are swept)": (
+        *("--workload", "--optimizer", "--batch", "--target-steps", "--precision"),
+        *("--parameters", "--gradient-time", "--critical-batch"),
+    ),
+}
+"""The headings with which a command's help begins, and their options."""
 
 
 class OptionChange(str):
@@ -72,24 +85,38 @@ class _AxisAction(argparse.Action):
 
 def add_axis_options(command: argparse.ArgumentParser) -> None:
     """Add ``--algorithms`` and ``--slowdowns`` to a command that has ``--set``."""
-    group = command.add_argument_group("the sweep's axes, besides --nodes")
-    group.add_argument(
+    command.add_argument(
         "--algorithms",
         action=_AxisAction,
         default=(),
         metavar="A,A,...",
-        help="algorithms to compare with the best all-reduce, by name or printed name, "
-        "such as adpsgd,SGP, or as FILE:NAME (default: those of the study)",
+        help="compare these algorithms with the best all-reduce, such as adpsgd,sgp or "
+        "FILE:NAME (default: those of the study)",
     )
-    group.add_argument(
+    command.add_argument(
         "--slowdowns",
         action=_AxisAction,
         default=(),
         metavar="S,S,...",
-        help="conditions: none, a straggler's factor such as 4x, delays, their "
-        "mean as in delays:20%%, large-messages, a link rate such as 1Gbit, or a name "
-        "that the answer prints (default: those of the study)",
+        help="run under these conditions, such as none, 4x for a straggler, delays, "
+        "delays:20%%, large-messages or 1Gbit (default: those of the study)",
     )
+
+
+def show_first(command: argparse.ArgumentParser) -> None:
+    """Move a command's options of the `HELP_GROUPS` to the start of its help."""
+    command.usage = "%(prog)s study [options]"
+    # argparse has no public way to order its groups, or to move an option.
+    groups = command._action_groups
+    _, general, *_ = groups
+    unmoved = general._group_actions
+    by_flag = {action.option_strings[0]: action for action in unmoved}
+    for title, flags in HELP_GROUPS.items():
+        group = command.add_argument_group(title)
+        groups.insert(groups.index(general), groups.pop())
+        for action in filter(None, map(by_flag.get, flags)):
+            unmoved.remove(action)
+            group._group_actions.append(action)
 
 
 def reject_for_benchmark(arguments: argparse.Namespace) -> None:

@@ -13,6 +13,7 @@ import pytest
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import bench, listing
+from dsgd_bench.cli.sweep_options import HELP_GROUPS
 from dsgd_bench.config import shipped
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.spec.network import PRESETS
@@ -161,3 +162,12 @@ def test_list_shows_each_algorithm_under_its_family(capsys):
         "independent": "Control",
     }
     assert {name: families[name] for name in expected} == expected
+
+
+def test_the_options_of_the_sweep_come_first(capsys):
+    with pytest.raises(SystemExit):
+        dispatch.main(["run", "--help"])
+    flags = re.findall(r"(?m)^  (?:-\w, )?(--[a-z-]+)", capsys.readouterr().out)
+    first = [flag for group in HELP_GROUPS.values() for flag in group]
+    assert flags[: len(first) + 1] == [*first, "--help"]
+    assert len(flags) == len(set(flags))
