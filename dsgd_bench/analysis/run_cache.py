@@ -52,11 +52,17 @@ def read_digest(path: Path) -> "TraceDigest":
     return digest
 
 
-def read_status(path: Path) -> str:
-    """Return the status of a trace; a cache also gets its digest."""
+def read_ending(path: Path) -> tuple[str, bool]:
+    """Return a trace's status, and whether it met its target; this fills a cache."""
     from dsgd_bench.trace.reader import open_trace
 
-    return (open_trace if _active.get() is None else read_digest)(path).status
+    if _active.get() is not None:
+        digest = read_digest(path)
+        return digest.status, digest.metrics.reached
+    trace = open_trace(path)
+    if (stored := trace.time_to_target) is None:
+        return trace.status, False
+    return trace.status, (stored.sustained or stored).seconds is not None
 
 
 def preload(path: Path) -> None:

@@ -9,8 +9,8 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.ranges import SmallPositiveInt
 from dsgd_bench.spec.schema import read_value
 from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import running_commands
 from dsgd_bench.study.outcomes import StudyOutcome
-from dsgd_bench.trace import pending
 
 
 def simulate_with_progress(
@@ -39,7 +39,9 @@ def simulate_with_progress(
     plan.check_memory(plan.estimate_costs(study), jobs)
     study = adoption.adopt(study, results)
     with (
-        pending.recorded(study, results, is_call=True) if is_command else nullcontext(),
+        running_commands.recorded(study, results, is_call=True)
+        if is_command
+        else nullcontext(),
         show_study_progress(silent=silent) as display,
     ):
         return simulation.simulate_study(study, results, display, jobs)

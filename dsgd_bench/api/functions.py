@@ -25,9 +25,9 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import running_commands
 from dsgd_bench.study.loader import AnyStudy, read_study
 from dsgd_bench.study.reuse import legacy_trials
-from dsgd_bench.trace import pending
 from dsgd_bench.trace.reader import open_trace
 
 __all__ = [
@@ -119,7 +119,7 @@ def run(
     if rerun_legacy:
         legacy_trials.move_to_superseded(resolved, Path(results))
     with (
-        pending.recorded(resolved, Path(results), is_call=True),
+        running_commands.recorded(resolved, Path(results), is_call=True),
         show_study_progress(silent=not progress) as display,
     ):
         outcome = runner.run_study(resolved, machine_spec, Path(results), display)

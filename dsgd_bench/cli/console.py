@@ -6,6 +6,8 @@ Rich is imported on first use, so that ``--help`` does not load it.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -46,6 +48,24 @@ def create_console() -> Console:
     if console.is_terminal:
         return console
     return PlainConsole(highlight=False, width=PIPE_WIDTH)
+
+
+@contextmanager
+def show_notice(text: str) -> Iterator[None]:
+    """Show a line on a terminal's standard error, and erase it after the block."""
+    from rich.live import Live
+
+    from dsgd_bench.io.console import PlainConsole
+
+    console = PlainConsole(stderr=True)
+    if not console.is_interactive:
+        yield
+        return
+    notice = Live(
+        text, console=console, auto_refresh=False, transient=True, redirect_stdout=False
+    )
+    with notice:
+        yield
 
 
 def create_table(*headings: str, **options: Any) -> Table:

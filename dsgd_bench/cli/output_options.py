@@ -2,6 +2,7 @@
 
 import argparse
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -53,6 +54,7 @@ class OutputMode:
 
         A `printed` report takes its place on the terminal.
         """
+        from dsgd_bench.cli.console import show_notice
         from dsgd_bench.report.tables.renderers import terminal_width
 
         width = terminal_width()
@@ -61,10 +63,12 @@ class OutputMode:
             shown = printed or report
             _print_paragraphs(shown.format_body(width, is_full=self.full))
             printing.flush()
+            notice.enter_context(show_notice("Drawing the figures and the page ..."))
 
-        written = report.write(
-            out, formats, every_figure=every_figure, before_figures=print_body
-        )
+        with ExitStack() as notice:
+            written = report.write(
+                out, formats, every_figure=every_figure, before_figures=print_body
+            )
         _print_paragraphs(written.format_closing(width, is_full=self.full))
         return written
 

@@ -74,7 +74,7 @@ class StudyDisplay(Protocol):
         """Show how many of its evaluation points the trial has evaluated."""
 
     def ended(self, trial: Trial, outcome: str, /) -> None:
-        """Show the outcome: finished, diverged, skipped, stopped, or an error."""
+        """Show the outcome, such as finished, diverged or skipped, or an error."""
 
 
 @dataclass
@@ -204,10 +204,15 @@ class StudyOutcome:
             display.ended(trial, result.reason)
 
     def _describe_finished(self, trial: Trial) -> str:
-        path = self.places.of(trial).trace
+        if not trial.trains:
+            return "finished"
         with suppress(TraceError):  # the report names an unreadable trace
-            if trial.trains and run_cache.read_status(path) == "diverged":
+            status, has_reached = run_cache.read_ending(self.places.of(trial).trace)
+            if status == "diverged":
                 return "diverged"
+            is_probe = self.folder.name == PROBES  # too short for any target
+            if trial.measure.has_target and not (has_reached or is_probe):
+                return "missed the target"
         return "finished"
 
     @cached_property

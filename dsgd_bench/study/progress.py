@@ -7,18 +7,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from rich.progress import (
-    BarColumn,
-    MofNCompleteColumn,
-    Progress,
-    Task,
-    TextColumn,
-    TimeElapsedColumn,
-    TimeRemainingColumn,
-)
+from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
 from rich.table import Column
 from rich.text import Text
 
@@ -73,12 +64,9 @@ def format_label(item: Trial | MeasurementStage) -> str:
     from dsgd_bench.analysis.display_names import name_label, name_slowdown
 
     trial = trial_info(item, "")
-    size = "large messages and " if item.compute.parameters else ""
-    condition = item.cell.condition if item.cell.addition == "condition" else ""
-    return (
-        f"{name_label(trial.label)} on {naming.ranks_label(item)} with"
-        f" {condition or size + name_slowdown(trial)}, repeat {item.repeat}"
-    )
+    condition = item.cell.condition or name_slowdown(trial)
+    repeat = f", repeat {item.repeat}" if item.repeat else ""
+    return f"{name_label(trial.label)}, {naming.ranks_label(item)}, {condition}{repeat}"
 
 
 class LogProgress:
@@ -149,25 +137,33 @@ class LogProgress:
         self._finished.set()
         if outcome == "skipped":
             return
+        line = f"{self._heading} {format_label(trial)}: {outcome}"
+        # Beside a sweep's outcome, a duration would be taken for the time to target.
+        is_sweep = isinstance(trial, Trial) and trial.protocol
+        if not is_sweep and (details := self._list_details()):
+            line += f" ({', '.join(details)})"
+        countdown = self._countdown
+        if countdown and countdown.is_timed and countdown.seconds_left:
+            line += f"; {format_time_left(countdown.seconds_left)}"
+        printing.print_stderr(line)
+
+    def _list_details(self) -> list[str]:
         seconds = time.monotonic() - self._started
         details = [f"{seconds:.1f} s"] if seconds >= MIN_PRINTED_SECONDS else []
         if self._simulated is not None:
-            details += [format_speed(self._simulated)]
-        countdown = self._countdown
-        if countdown and countdown.is_timed and (left := countdown.seconds_left):
-            details += [f"about {format_roughly(left)} left"]
-        suffix = f" ({', '.join(details)})" if details else ""
-        printing.print_stderr(
-            f"{self._heading} {format_label(trial)}: {outcome}{suffix}"
-        )
+            details.append(format_speed(self._simulated))
+        return details
 
 
-class _TimeLeftColumn(TimeRemainingColumn):
-    """Rich's estimate, unless the task has its own in the field ``left``."""
+class _CountColumn(ProgressColumn):
+    """The count and the time left: a task's field ``left``, or else Rich's estimate."""
 
     def render(self, task: Task) -> Text:
-        left = task.fields.get("left")
-        return super().render(task) if left is None else Text(format_roughly(left))
+        total = "?" if task.total is None else int(task.total)
+        text = f"{int(task.completed)}/{total}"
+        if left := task.fields.get("left", task.time_remaining):
+            text += f", {format_time_left(left)}"
+        return Text(text)
 
 
 class BarProgress:
@@ -253,10 +249,7 @@ def _open_display(
         return
     columns = (
         BarColumn(BAR_WIDTH),
-        MofNCompleteColumn(),
-        TimeElapsedColumn(),
-        TextColumn("remaining"),
-        _TimeLeftColumn(),
+        _CountColumn(),
         # Only the label shrinks on a narrow terminal, so the numbers stay readable.
         TextColumn(
             "{task.description}",
@@ -296,7 +289,7 @@ def show_task_progress(count: int, *, silent: bool) -> Iterator[Callable[[str], 
             outcome = "finished"
             if isinstance(display, LogProgress) and number < count:  # a bar has its own
                 left = (time.monotonic() - started) * (count - number) / number
-                outcome += f", about {timedelta(seconds=round(left))} remaining"
+                outcome += f"; {format_time_left(left)}"
             display.starting(stage, number, count)
             display.ended(stage, outcome)
 
@@ -338,6 +331,11 @@ def describe_round(countdown: Countdown) -> list[str]:
     if countdown.has_rechecks:
         text += " Trials that an earlier job has omitted run only if they fit now."
     return textwrap.wrap(printable(text), HEADING_WIDTH)
+
+
+def format_time_left(seconds: float) -> str:
+    """Format an estimate of the remaining time."""
+    return f"about {format_roughly(seconds)} left"
 
 
 def format_evaluation(done: int, total: int) -> str:

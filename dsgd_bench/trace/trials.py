@@ -45,7 +45,10 @@ PILOT_RUNS = "_pilot"
 SEARCHES = "_searches"
 """Subfolder of a study for the contenders' searches; read only if it is named."""
 
-SKIPPED_FOLDERS = (SUPERSEDED, PROBES, PILOT_RUNS, SEARCHES)
+RUNNING = "_running"
+"""Subfolder of a study while commands run in it; see `study.running_commands`."""
+
+SKIPPED_FOLDERS = (SUPERSEDED, PROBES, PILOT_RUNS, SEARCHES, RUNNING)
 
 
 class TrialLocator:

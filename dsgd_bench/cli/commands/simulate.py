@@ -124,10 +124,9 @@ def execute(arguments: argparse.Namespace) -> int:
         print_data_assumptions,
         warn_about_short_budgets,
     )
-    from dsgd_bench.study import plan, process_count, simulation
+    from dsgd_bench.study import plan, process_count, running_commands, simulation
     from dsgd_bench.study.progress import show_study_progress
     from dsgd_bench.study.reuse import adoption
-    from dsgd_bench.trace import pending
 
     study = _read_study(arguments)
     costs = plan.estimate_costs(study)  # also rejects invalid trials
@@ -146,7 +145,7 @@ def execute(arguments: argparse.Namespace) -> int:
         is_part = bool(arguments.ranks or arguments.nodes)
         with (
             advise_on_interrupt(arguments.results / study.name),
-            pending.recorded(study, arguments.results, is_part=is_part),
+            running_commands.recorded(study, arguments.results, is_part=is_part),
             show_study_progress() as display,
         ):
             return simulation.simulate_study(

@@ -25,7 +25,7 @@ from dsgd_bench.io.trial_folder import (
     list_shards,
 )
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import lock
+from dsgd_bench.study import lock, running_commands
 from dsgd_bench.study.pilot.stored_runs import count_finished
 from dsgd_bench.study.reuse import adoption
 from dsgd_bench.study.standard import rounds
@@ -36,11 +36,12 @@ from dsgd_bench.trace.reader import open_trace, read_fabric
 
 STATE_EXPLANATIONS = {
     "finished": "",
-    "omitted": "a weaker form, or too large for the memory or the links",
+    "omitted": "predicted to lose, or too large for the memory or the links",
     "failed": "submit --failed resubmits only these",
     "stopped": "stopped before the job ended; run or submit continues them",
     INTERRUPTED: "run or submit resumes them from their checkpoints",
     "running": "",
+    "waiting": "the running command will start them",
     "queued": "assigned to a pending or running job",
     "unreadable": (
         "the trace is damaged: remove the trial's folder, then run or submit again"
@@ -48,6 +49,8 @@ STATE_EXPLANATIONS = {
     "missing": "no result or checkpoint; run or submit starts them",
 }
 """Trial state -> explanation for the user; empty if the name is self-explanatory."""
+
+IDLE_STATES = TrialOutcome.MISSING, TrialOutcome.STOPPED, INTERRUPTED
 
 RESTART_EXPLANATION = "run or submit starts them again"
 """Explanation for an interrupted trial without a checkpoint."""
@@ -198,6 +201,7 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     for name, (description, trial_folder) in index.items():
         jobs = states_by_trial[name] | states_by_trial[trial_folder.name]
         _add_trial(status, name, description, trial_folder, jobs)
+    _mark_waiting(status)
     if study is None:
         _leave_out_withdrawn(status)
     elif "missing" in status.counts:
@@ -237,11 +241,19 @@ def _collect_job_states(
     return states_by_trial
 
 
+def _mark_waiting(status: StatusSummary) -> None:
+    """Give the idle trials of the running commands the state ``waiting``."""
+    for name in running_commands.list_trials(status.folder) & status.trials.keys():
+        description, state = status.trials[name]
+        if state in IDLE_STATES:
+            status.trials[name] = description, "waiting"
+            status.restarting.discard(name)
+
+
 def _leave_out_withdrawn(status: StatusSummary) -> None:
     """Remove the idle trials that the latest command would not run, and count them."""
     withdrawn = list_withdrawn(status.folder) & status.trials.keys()
-    idle_states = TrialOutcome.MISSING, TrialOutcome.STOPPED, INTERRUPTED
-    idle = {name for name in withdrawn if status.trials[name][1] in idle_states}
+    idle = {name for name in withdrawn if status.trials[name][1] in IDLE_STATES}
     for name in idle:
         del status.trials[name]
         status.epochs.pop(name, None)

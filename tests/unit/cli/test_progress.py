@@ -1,14 +1,18 @@
 """Progress display of a running study."""
 
 import queue
+import re
 import threading
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from rich.progress import Progress
 
-from dsgd_bench.study import durations
+from dsgd_bench.analysis import run_cache
+from dsgd_bench.config import read_study
+from dsgd_bench.study import durations, simulation
 from dsgd_bench.study import progress as display
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.progress import BarProgress
@@ -64,6 +68,7 @@ def test_long_label_does_not_truncate_the_counters(monkeypatch, capsys):
         finished("a long label " * 10)
     last_frame = capsys.readouterr().err.rpartition("\r")[2]
     assert "1/12" in last_frame
+    assert not re.search(r"\d:\d\d", last_frame)  # the only time is the time left
     assert "a long label" in last_frame
 
 
@@ -85,3 +90,22 @@ def test_log_shows_the_progress_of_a_long_trial_on_mpi(monkeypatch):
         assert later[-1].endswith(" s, evaluated 3 of 9 points")
     watching.join(30)
     assert not watching.is_alive()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cache", [run_cache.enabled, nullcontext])
+def test_log_says_which_trial_missed_its_target(cache, tmp_path, capsys):
+    tables = {
+        "study": {"ranks": 2, "budget": {"steps": 3}},
+        "problem": {"kind": "softmax", "data": "digits"},
+        "algorithm": {"kind": "allreduce"},
+        "compute": {"mode": "emulated", "seconds": 0.001},
+        "network": {"preset": "ethernet-10"},
+    }
+    # The loss of ten classes starts at log(10), and three steps leave it far above 0.
+    study = read_study(tables, {"measure.target.loss": [1e-3, 100.0]})
+    with cache(), display.show_study_progress() as lines:
+        simulation.simulate_study(study, tmp_path, lines)
+    outcomes = re.findall(r"repeat 0: ([a-z ]+) \(", capsys.readouterr().err)
+    expected = {1e-3: "missed the target", 100.0: "finished"}
+    assert outcomes == [expected[x.measure.target_loss] for x in study.trials]

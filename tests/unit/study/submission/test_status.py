@@ -10,12 +10,14 @@ from msgspec import structs
 from dsgd_bench import cli
 from dsgd_bench.batch import records
 from dsgd_bench.cli import dispatch
+from dsgd_bench.config import select_ranks
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import trial_folder
 from dsgd_bench.pytorch.job.loop_trace import LoopSetup
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec
+from dsgd_bench.study import running_commands
 from dsgd_bench.study.submission import status
 from dsgd_bench.trace import pending
 from tests.support.processes.slurm_jobs import (
@@ -227,3 +229,18 @@ def test_a_study_file_without_the_submitted_options_points_to_the_folder(
     for options in [], ["--gradient-time=1ms"]:
         assert dispatch.main(["status", "study.toml", *options]) == 0
         assert ("status results/study" in capsys.readouterr().out) == (not options)
+
+
+def test_only_the_trials_of_a_running_command_are_waiting(submit_folder):
+    study, results = build_submission(submit_folder).study, submit_folder / "results"
+    pending.record(study, results)
+    running = select_ranks(study, [4])
+    with running_commands.recorded(running, results, is_part=True):
+        assert status.read_status(results / "study").counts == {
+            "waiting": 3,
+            "missing": 3,
+        }
+        (lease,) = results.rglob(trial_folder.LEASE)
+        os.utime(lease, (0, 0))  # as some time after the command was killed
+        assert status.read_status(results / "study").counts == {"missing": 6}
+    assert not (results / "study" / "_running").exists()
