@@ -160,7 +160,8 @@ class SegmentPlan:
     def _run_until(self, limits: BudgetSpec) -> None:
         slowed = self.runtime.with_slow_links(self.fabric)
         segment = Segment(self.runtime, slowed, self._restore_state())
-        self.result, self._has_run = segment.run(limits, self._record), True
+        self.result = segment.run(limits, self._record, self.snapshots)
+        self._has_run = True
 
     def _restore_state(self) -> CheckpointState:
         if (saved := self._checkpoint) is None:

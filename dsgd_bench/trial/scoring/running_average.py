@@ -15,6 +15,8 @@ import numpy as np
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array, updates
+from dsgd_bench.arrays.local_rule import LocalRule
+from dsgd_bench.arrays.one_step_delay import local_step
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 
 STATE_NAME = "measure.average_window"
@@ -40,7 +42,7 @@ class RunningAverage:
     Attributes
     ----------
     model : array of shape (dim,)
-        The average so far.
+        The average so far, unless the latest one is in a snapshot.
     """
 
     def __init__(self, like: Array, window: float, state: CheckpointState) -> None:
@@ -48,17 +50,40 @@ class RunningAverage:
         self.model: Array = state.keep(f"{STATE_NAME} model", model, portable=True)
         self._steps = state.keep(f"{STATE_NAME} steps", steps, portable=True).data
         self._window = window
-        self._scratch = arrays.Scratch(like)
+        self._scratch = updates.ScratchPair.like(like)
         self._has_started = False
+        self._latest = self.model
 
-    def add(self, x: Array) -> None:
-        """Add a yielded model; the first one of a segment precedes its steps."""
+    def add(self, x: Array, snapshot: Array | None = None) -> None:
+        """Add a yielded model; the first one of a segment precedes its steps.
+
+        With a `snapshot` on the same device, the new average is written there instead
+        of to `model`, which saves a copy. Only `add` may change it until `finish`.
+        """
+        earlier = self._latest
+        self._latest = out = self.model if snapshot is None else snapshot
+        is_in_place = out is earlier or (
+            snapshot is not None and np.may_share_memory(out, earlier)
+        )
         if self._has_started:
             self._steps[0] += 1
             weight = 1.0 / (1.0 + self._window * self._steps[0])
-            # With a decay of -1, SGD's fused kernel computes a + weight * (x - a).
-            updates.descend(self.model, x, -weight, -1.0, self._scratch)
-            arrays.finish(self.model)  # the algorithm's threads may overwrite `x`
+            # With a decay of -1, SGD's fused kernels compute a + weight * (x - a).
+            if is_in_place:
+                updates.descend(out, x, -weight, -1.0, self._scratch.step)
+            else:
+                rule = LocalRule(lr=-weight, decay=-1.0)
+                local_step(out, x, earlier, earlier, rule, self._scratch)
+            arrays.finish(out)  # the algorithm's threads may overwrite `x`
         elif not self._steps[0]:
-            arrays.copy(x, self.model)
+            arrays.copy(x, out)
+        elif not is_in_place:
+            arrays.copy(earlier, out)
         self._has_started = True
+
+    def finish(self) -> Array:
+        """Return `model`, brought up to date; call this after the last step."""
+        if self._latest is not self.model:
+            arrays.copy(self._latest, self.model)
+            self._latest = self.model
+        return self.model

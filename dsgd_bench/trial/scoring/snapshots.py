@@ -142,21 +142,29 @@ class Snapshots:
         spent : float
             Seconds spent on taking snapshots so far.
         """
+        memory = self.reserve(steps, time, loss, spent)
+        if memory is not None:
+            arrays.copy(x, memory)
+        return memory is not None
+
+    def reserve(
+        self, steps: int, time: float, loss: float, spent: float
+    ) -> Array | None:
+        """Like `record`, but return the memory to which the caller must write."""
         if steps and not math.isnan(loss):
             self._loss += min(1.0, SMOOTHING / steps) * (loss - self._loss)
         if self._grid_steps and not grid.is_grid_step(steps):
-            return False
+            return None
         if time > self._due:
             snapshot = self._newest = self._allocate(time)
         elif spent <= REFRESH_FRACTION * time:
             snapshot = self._newest
         else:
-            return False
+            return None
         if snapshot is None:
-            return False
+            return None
         snapshot.time, snapshot.steps = time, steps
-        arrays.copy(x, self._memory[snapshot.slot])
-        return True
+        return self.model(snapshot)
 
     def _allocate(self, time: float) -> Snapshot | None:
         """Enter the grid interval of `time`; return its snapshot, if it gets one."""

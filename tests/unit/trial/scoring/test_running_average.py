@@ -189,3 +189,14 @@ def test_snapshots_give_the_time_of_the_live_evaluation(kind, target, tmp_path):
         for run in (run_live, run_with_snapshots)
     )
     assert later.samples == pytest.approx(live.samples, rel=0.05)
+
+
+def test_average_in_snapshots_has_the_bits_of_the_average_in_place(kernel_path):
+    models = np.random.default_rng(0).standard_normal((7, 1001), np.float32)
+    memory = np.zeros((2, 1001), np.float32)
+    plain, direct = (RunningAverage(models[0], WINDOW, CheckpointState()) for _ in "ab")
+    for x, slot in zip(models, (0, 1, 1, None, None, 0, 1), strict=True):
+        plain.add(x)
+        direct.add(x, None if slot is None else memory[slot])
+        assert slot is None or np.array_equal(memory[slot], plain.model)
+    assert np.array_equal(direct.finish(), plain.model)
