@@ -213,6 +213,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         sharing_cost=estimate_sharing_cost(trace),
         seconds_per_rank={span: tuple(per_rank[span].tolist()) for span in SPANS},
         seconds_to_target=_sum_spans_to_target(trace),
+        compilations=int(_finite(trace["compilations"]).clip(0, MAX_EXACT_COUNT).sum()),
     )
 
 

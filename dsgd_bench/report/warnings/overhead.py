@@ -6,6 +6,7 @@ The answer prints only a warning's first sentence, which therefore has the remed
 from collections.abc import Iterator, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, span_fractions
 from dsgd_bench.report.tables.numbers import format_percent
 
@@ -36,3 +37,17 @@ def check_snapshot_time(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 def find_snapshot_fraction(run: RunMetrics) -> float | None:
     """Return the snapshots' fraction of the time to target; None for a miss."""
     return span_fractions(run.times.seconds_to_target).get("snapshot")
+
+
+def check_compilations(runs: Sequence[RunMetrics]) -> Iterator[str]:
+    """Warn if torch.compile compiled a model again in a timed step."""
+    affected = [run for run in runs if run.times.compilations]
+    if not affected:
+        return
+    names = sorted({name_kind(run.trial.algorithm) for run in affected})
+    yield (
+        f"The times of {len(affected)} of {len(runs)} runs ({', '.join(names)}) include"
+        " a recompilation by torch.compile: pad all batches to one shape, or pass"
+        " dynamic=True. Later trials in the same process reuse the compiled code, so"
+        " this can change the ranking. TORCH_LOGS=recompiles shows the cause."
+    )

@@ -25,3 +25,12 @@ def test_slow_snapshots_are_reported_with_a_remedy_in_the_first_sentence():
 def test_snapshots_count_only_above_the_limit_and_with_a_time_to_target():
     configs = [make_config("allreduce", 0.04), make_config("adpsgd", 0.12, None)]
     assert not list(overhead.check_snapshot_time(configs))
+
+
+def test_compilation_on_any_rank_is_reported():
+    traces = [synthetic.make_trace(synthetic.make_trial(x)) for x in ("sgp", "adpsgd")]
+    assert not list(overhead.check_compilations(list(map(summarize, traces))))
+    traces[1]["compilations"][:] = 0, 0, 1, 0
+    (text,) = overhead.check_compilations(list(map(summarize, traces)))
+    assert "1 of 2 runs (AD-PSGD)" in text
+    assert "dynamic=True" in text.split(". ")[0]
