@@ -8,6 +8,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.trace.reader import open_trace
+from dsgd_bench.trial.rank_meter import RankMeter
 from dsgd_bench.trial.run import TrialRun
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -107,3 +108,14 @@ def test_evaluation_is_tried_only_on_as_many_samples_as_it_uses(tmp_path):
     forward = "if len(inputs) > 12: raise MemoryError"
     trial = read_trial(tmp_path / "model.py", "measure.sample=12", forward=forward)
     assert run_trial(trial, tmp_path)["steps_done"].tolist() == [3]
+
+
+def test_meter_counts_only_the_compilations_while_it_runs():
+    double = torch.compile(lambda x: 2 * x, backend="eager", dynamic=False)
+    meter, counts = RankMeter(lambda own: [own]), []
+    double(torch.ones(2))
+    for length in (2, 3, 3):
+        meter.start()
+        double(torch.ones(length))
+        counts.append(meter.stop()["compilations"])
+    assert counts == [0, 1, 0]
