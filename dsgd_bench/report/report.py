@@ -61,6 +61,7 @@ from dsgd_bench.report.tables import (
 )
 from dsgd_bench.report.user_loop import LoopReport
 from dsgd_bench.report.warnings.checks import FAILURE_KINDS, ReportWarning
+from dsgd_bench.trace import command_record
 from dsgd_bench.trace.reader import open_trace
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class Report:
     def format_body(self, width: int, *, is_full: bool) -> list[str]:
         """Return the part of `terminal` or `brief` that depends on no written file."""
         if not is_full:
-            return list(brief.render([x.selected for x in self.studies], width))
+            return list(brief.render([x.selected for x in self._latest_first], width))
         parts = []
         for study in self._for_readers:
             parts += [*_format_results(study, width), ""]
@@ -143,8 +144,13 @@ class Report:
         return "\n\n".join(studies)
 
     @property
+    def _latest_first(self) -> list[StudyReport]:
+        """The studies in the order for readers; programs get that of `studies`."""
+        return sorted(self.studies, key=lambda study: study.is_earlier)
+
+    @property
     def _for_readers(self) -> list[StudyReport]:
-        return [study.for_readers for study in self.studies]
+        return [study.for_readers for study in self._latest_first]
 
     def format_closing(self, width: int, *, is_full: bool) -> list[str]:
         """Return the remarks, the page's path if it was written, and the command."""
@@ -446,9 +452,28 @@ def read_report(
         revised = [respell(run, former=former_names) for run in revised]
         each.runs = with_original_labels(revised)
     studies = [*map(_analyze, sorted(collected, key=lambda study: study.order))]
+    studies = _mark_earlier(studies)
     options = _format_options(settings, runs)
     command = shlex.join(["dsgd-bench", "report", *map(str, folders), *options])
     return Report(tuple(_disambiguate_names(studies)), command)
+
+
+def _mark_earlier(studies: Sequence[StudyReport]) -> list[StudyReport]:
+    """Return the studies with `StudyReport.is_earlier` set."""
+    earlier = set()
+    for folder in {study.folder for study in studies}:
+        siblings = [study for study in studies if study.folder == folder]
+        if len(siblings) == 1:
+            continue
+        try:
+            commands = command_record.read(folder)
+        except TraceError:  # the order is not worth an error
+            continue
+        ids = commands[-1].list_ids() if commands else set()
+        others = [study for study in siblings if ids.isdisjoint(study.ids.values())]
+        if len(others) < len(siblings):
+            earlier.update(map(id, others))
+    return [replace(x, is_earlier=True) if id(x) in earlier else x for x in studies]
 
 
 def _format_options(settings: ReportSettings, runs: Sequence[RunMetrics]) -> list[str]:
@@ -556,7 +581,7 @@ def _render_pages(
 ) -> dict[str, str]:
     """Return the text files that show the figures."""
     figure_paths = [drawing.path.relative_to(out).as_posix() for drawing in drawings]
-    shown = [study.for_readers for study in report.studies]
+    shown = report._for_readers
     return {
         MARKDOWN: summary_files.to_markdown(shown, report.command, figure_paths),
         PAGE: page.render(shown, report.command, drawings),

@@ -36,6 +36,7 @@ from dsgd_bench.report.tables import results as tables
 from dsgd_bench.report.tables.table import ReportTable
 from dsgd_bench.report.warnings import checks as warnings
 from dsgd_bench.report.warnings.checks import ReportWarning, WarningContext
+from dsgd_bench.spec.trial import Trial
 
 
 @dataclass(frozen=True)
@@ -78,6 +79,10 @@ class StudyReport:
         The report of the latest settings, if the folder has other trials too.
     requested : frozenset of str
         For programs of 0.8.0; `selected` has the trials of the latest command.
+    is_earlier : bool
+        Whether another study of its folder has the latest command's trials.
+    omitted_forms : tuple of (Trial, str)
+        The trials that probes have kept from training, each with the reason.
     """
 
     name: str
@@ -97,6 +102,8 @@ class StudyReport:
     diagnoses: Mapping[JobSize, Diagnosis] = field(default_factory=dict, kw_only=True)
     selection: "StudyReport | None" = field(default=None, kw_only=True)
     requested: frozenset[str] = field(default=frozenset(), kw_only=True)
+    is_earlier: bool = field(default=False, kw_only=True)
+    omitted_forms: tuple[tuple[Trial, str], ...] = field(default=(), kw_only=True)
 
     SUPPLEMENTS: ClassVar[Collection[str]] = (
         "searches",
@@ -158,6 +165,7 @@ class StudyReport:
             collected.traces,
             verdicts,
             tuple(collected.missing),
+            omitted_forms=tuple(collected.omitted),
         )
 
     @property

@@ -144,6 +144,8 @@ class Result:
             "seeds": self.seeds,
             "remedy": self.remedy,
             "repeats": self.repeats,
+            "close_rivals": [config.algorithm for config in self.close_rivals],
+            "is_provisional": self.is_provisional,
         }
 
 

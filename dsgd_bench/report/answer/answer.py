@@ -7,27 +7,30 @@ To add a line to the answer:
    so that sentences, tables and figures agree.
 2. Write a function in `notes` that takes the ``shown`` columns and returns the text,
    or an empty string if there is nothing to say.
-3. Add a `Note` to ``brief`` in `_build_answer`, with a label of at most eight letters.
-   The terminal, Markdown and HTML all show it. A note in ``details`` is omitted from
-   the short answer.
+3. Add a `Note` in `_list_notes`, with a label of at most eight letters. The terminal,
+   Markdown and HTML all show it. A note in `_list_details` is omitted from the short
+   answer.
 4. Add a test in ``tests/unit/report/answer``. If the note is not self-explanatory,
    describe it in ``docs/getting-started/first-sweep.md``.
 
-The existing lines are worded elsewhere: the first two in `setup`, each condition's
-result in `result_lines`, the times and footnotes in `main_table`, and the lines that
-begin with ``!`` in `report.warnings.checks`.
+The existing lines are worded elsewhere: the opening in `finding`, the times in
+`main_table`, their caption, the method and the model in `setup`, each condition's
+result in `result_lines`, and the lines that begin with ``!`` in
+`report.warnings.checks`.
 """
 
 from collections.abc import Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Basis
+from dsgd_bench.analysis.decision.result import Basis, Outcome
 from dsgd_bench.analysis.decision.verdict import TO_TARGET
 from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.answer import (
     crossover,
+    finding,
     main_table,
+    names,
     next_step,
     notes,
     result_lines,
@@ -36,10 +39,10 @@ from dsgd_bench.report.answer import (
     verdict,
 )
 from dsgd_bench.report.answer.grid import Column, choose_headline
-from dsgd_bench.report.answer.overview import Note, Overview
+from dsgd_bench.report.answer.overview import Note, Overview, ResultText
 from dsgd_bench.report.conditions import MAX_LISTED
 from dsgd_bench.report.tables import goodput, throughput, winners
-from dsgd_bench.report.tables.table import TableSection
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 
 MAX_RANKING_ROWS = 20
 """Number of configurations that a short report lists in addition to its sections."""
@@ -79,53 +82,90 @@ def build_overview(
 
 
 def _build_answer(columns: Sequence[Column]) -> Overview:
-    verdicts = [column.verdict for column in columns]
     shown = main_table.select_columns(columns)
-    results, times, footnotes = main_table.build_tables(shown)
-    all_times = table.format_table(columns, table.list_rows(columns))
-    scaling = notes.describe_scaling(columns), notes.describe_negative_scaling(columns)
-    brief = [
-        *footnotes,
-        Note("Why", notes.explain_results(shown)),
-        Note("Scaling", " ".join(filter(None, scaling))),
+    places = main_table.name_places(shown)
+    lines, results = [], []
+    for place, column in zip(places, shown, strict=True):
+        lines.append((place, result_lines.describe_result(column.verdict)))
+        results.append(_split_result(place, column))
+    header = [ReportColumn(x, "", str, left=True) for x in ("condition", "result")]
+
+    all_rows = table.list_rows(columns)
+    all_times = table.format_table(columns, all_rows)
+    shows_all_rows = all_rows.keys() <= main_table.select_rows(shown).keys()
+    is_whole = len(shown) == len(columns) and shows_all_rows
+
+    brief = _list_notes(columns, shown)
+    caveats = [*_list_doubts(columns, shown), setup.describe_host_arithmetic(shown)]
+    return Overview(
+        lead=finding.describe_finding(shown),
+        answer_tables=(
+            ReportTable(tuple(header), tuple(lines)),
+            main_table.build_table(shown),
+        ),
+        caption=setup.describe_times(shown),
+        footnote=main_table.describe_marks(shown),
+        method=setup.describe_method(shown),
+        results=tuple(results),
+        result_trials=tuple(_find_trial(column) for column in shown),
+        setup=(Note("Trained", setup.describe_model(columns)),),
+        full_table=None if is_whole else all_times,
+        tables=(TableSection("", all_times, ()),),
+        notes=(*brief, *_list_details(columns)),
+        brief_notes=len(brief),
+        caveats=tuple(filter(None, caveats)),
+        has_grid=True,
+    )
+
+
+def _split_result(place: str, column: Column) -> ResultText:
+    """Return the parts of a result that the page shows side by side."""
+    result = column.verdict.result
+    statement = result_lines.state_result(column.verdict, has_cause=False)
+    subject, settings = "", ""
+    if result.leader and not result.is_provisional:
+        subject = names.name_side(result.leader, result)
+        if result.basis is Basis.SIMULATED_SEEDS:  # no evidence precedes the subject
+            subject = names.name_subject(result.leader, result)
+        settings = notes.describe_forms([result.leader]) or result.leader.name
+    return ResultText(
+        place,
+        subject,
+        statement,
+        remarks=" ".join(result_lines.list_remarks(column.verdict)),
+        why=result_lines.explain_result(column.verdict),
+        settings=settings,
+        is_missing=not column.verdict.winner or result.outcome is Outcome.UNRELIABLE,
+    )
+
+
+def _list_notes(columns: Sequence[Column], shown: Sequence[Column]) -> list[Note]:
+    """Return the notes of the short answer."""
+    found = [Note("Scaling", notes.describe_scaling(columns))]
+    for scan in crossover.find_scans(columns):
+        found.append(Note("Scan", crossover.describe_scan(scan)))
+    found += [
         Note("Seeds", notes.describe_seeds(shown)),
         Note("Model", notes.describe_stand_in(shown)),
         Note("Next", next_step.advise(choose_headline(columns), columns)),
-        Note("Scan", crossover.describe_scans(columns, shown)),
     ]
-    details = [Note("Method", verdict.shared_caveats(verdicts))]
+    return [note for note in found if note.text]
+
+
+def _list_details(columns: Sequence[Column]) -> list[Note]:
+    """Return the method's caveats, and the result and the forms at every size."""
+    caveats = verdict.shared_caveats([column.verdict for column in columns])
+    details = [Note("Method", caveats)] if caveats else []
     for index, column in enumerate(columns):
-        factors = notes.explain_speedup(column, has_cause=False)
-        causes = "; ".join(filter(None, [factors, *notes.list_causes(column)]))
-        forms = notes.describe_forms(column.verdict.rows)
-        sentences = (
-            result_lines.describe_result(column),
-            f"Why: {causes}." if causes else "",
-            notes.describe_seeds([column]),
-            f"Forms: {forms}." if forms else "",
-        )
+        sentences = [f"{column.place}: {result_lines.describe_result(column.verdict)}"]
+        if causes := notes.list_causes(column):
+            sentences.append(f"Causes: {'; '.join(causes)}.")
+        sentences.append(notes.describe_seeds([column]))
+        if forms := notes.describe_forms(column.verdict.rows):
+            sentences.append(f"Forms: {forms}.")
         text = " ".join(filter(None, sentences))
         details.append(Note("" if index else "Columns", text))
-
-    shown_names = {row[0] for row in times.cells}
-    is_whole = len(shown) == len(columns) and all(
-        row[0] in shown_names for row in all_times.cells
-    )
-    return Overview(
-        setup=(
-            Note("Trained", setup.describe_training(columns)),
-            Note("Machine", setup.describe_machine(shown)),
-        ),
-        lead=" ".join(map(result_lines.describe_result, shown)),
-        answer_tables=(results, times),
-        result_trials=tuple(_find_trial(column) for column in shown),
-        full_table=None if is_whole else all_times,
-        tables=(TableSection("", all_times, ()),),
-        notes=tuple(note for note in brief + details if note.text),
-        brief_notes=sum(bool(note.text) for note in brief),
-        caveats=tuple(_list_doubts(columns)),
-        has_grid=True,
-    )
+    return details
 
 
 def _find_trial(column: Column) -> str:
@@ -134,19 +174,17 @@ def _find_trial(column: Column) -> str:
     return (result.leader or result.rival or column.verdict.configs[0]).trial.id
 
 
-def _list_doubts(columns: Sequence[Column]) -> list[str]:
-    """Return each reason to distrust a winner once, with the affected columns."""
+def _list_doubts(columns: Sequence[Column], shown: Sequence[Column]) -> list[str]:
+    """Return each reason to distrust a smaller size, of which no result speaks."""
     places: dict[str, list[str]] = {}
     for column in columns:
         is_estimate = column.verdict.result.basis is Basis.SIMULATED_SEEDS
-        for doubt in () if is_estimate else column.verdict.doubts:
+        if is_estimate or any(column is other for other in shown):
+            continue
+        for doubt in column.verdict.doubts:
             places.setdefault(doubt, []).append(column.place.removeprefix("On "))
     sentences = []
     for doubt, affected in places.items():
-        is_general = len(affected) == len(columns)
-        where = (
-            "all conditions" if is_general else join_first(affected, MAX_LISTED, "; ")
-        )
-        where = f" ({where})" if len(columns) > 1 else ""
-        sentences.append(f"{verdict.DO_NOT_RELY}{where}: {doubt}.")
+        where = join_first(affected, MAX_LISTED, "; ")
+        sentences.append(f"{verdict.DO_NOT_RELY} ({where}): {doubt}.")
     return sentences

@@ -7,16 +7,14 @@ from itertools import groupby
 
 from dsgd_bench.io.alignment import GAP, align_row
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer import result_lines
 from dsgd_bench.report.answer import table as times_table
 from dsgd_bench.report.answer.overview import Note, Overview
+from dsgd_bench.report.answer.table import MAX_COLUMNS
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
 from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.report.warnings.checks import FAILURE_KINDS, OMITTED_KINDS
-
-MAX_COLUMNS = 80
 
 LABEL_COLUMNS = 9
 
@@ -28,12 +26,9 @@ def format_answer(overview: Overview, width: int) -> list[str]:
     width = min(width, MAX_COLUMNS)
     notes = [_format_note(note, width) for note in overview.notes]
     if overview.has_grid:
-        parts = [_format_note(note, width) for note in overview.setup]
-        results, times = overview.answer_tables
-        parts += result_lines.render_text(results, width)
-        parts += [*times_table.render_text(times, width), "", *notes]
+        parts = [*_format_grid(overview, width), *notes]
         if overview.full_table:
-            parts += times_table.render_text(overview.full_table, width)
+            parts += ["", *times_table.render_text(overview.full_table, width)]
         return parts
     parts = [wrap_paragraph(overview.lead, width, indent=0)]
     for table in overview.answer_tables:
@@ -41,6 +36,41 @@ def format_answer(overview: Overview, width: int) -> list[str]:
         fits = not table.has_units and table_width(wrapped) <= width
         parts += _format_table(wrapped if fits else table, width)
     return [*parts, "", *notes]
+
+
+def _format_grid(overview: Overview, width: int) -> list[str]:
+    """Return the finding, the times, the results and the set-up."""
+
+    def wrap(text: str) -> list[str]:
+        return [wrap_paragraph(text, width, indent=0)] if text else []
+
+    results, times = overview.answer_tables
+    return [
+        *wrap(overview.lead),
+        "",
+        *wrap(f"{overview.caption}:"),
+        *times_table.render_text(times, width),
+        *wrap(overview.footnote),
+        "",
+        *wrap(overview.method),
+        *_format_results(results, width),
+        "",
+        *wrap(" ".join(note.text for note in overview.setup)),
+    ]
+
+
+def _format_results(results: ReportTable, width: int) -> list[str]:
+    """Return each result beside its condition, or below it if the names are long."""
+    places = [printable(place) for place, _ in results.cells]
+    indent = max(map(len, places)) + len(GAP)
+    paragraphs = []
+    for place, (_, text) in zip(places, results.cells, strict=True):
+        if indent <= width // 3:
+            paragraphs.append(wrap_paragraph(text, width, place.ljust(indent), indent))
+        else:
+            paragraphs.append(wrap_paragraph(f"{place}:", width, indent=0))
+            paragraphs.append(wrap_paragraph(text, width, GAP, len(GAP)))
+    return paragraphs
 
 
 def format_warnings(study: StudyReport, width: int) -> list[str]:
@@ -64,8 +94,6 @@ def first_sentence(text: str) -> str:
 
 
 def _format_note(note: Note, width: int) -> str:
-    if note.label.startswith("("):  # a footnote of the table
-        return wrap_paragraph(note.text, width, f"{note.label} ", indent=len("(1) "))
     label = note.label.ljust(LABEL_COLUMNS)
     if note.is_code:
         lines = map(printable, note.text.split("\n"))

@@ -10,6 +10,7 @@ from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.answer import answer_text, verdict
 from dsgd_bench.report.answer.overview import Note, Overview
+from dsgd_bench.report.answer.table import MAX_COLUMNS
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -55,6 +56,7 @@ def render(studies: Sequence[StudyReport], columns: int) -> list[str]:
                 parts += answer_text.format_answer(overview, width)
                 parts += answer_text.format_warnings(study, width)
         else:
+            parts += [""] if parts and parts[-1] else []
             parts += _format_study(study, overview, width)
     usual = [study for study in studies if not _is_answer_enough(study.overview)]
     titles = [section.title for section in supplementary.sections(usual)]
@@ -77,7 +79,7 @@ def _format_times_to_target(
     study: StudyReport, overview: Overview, width: int
 ) -> list[str]:
     """Return the answer with the study's findings and caveats."""
-    width = min(width, answer_text.MAX_COLUMNS)
+    width = min(width, MAX_COLUMNS)
     findings = [Note("Finding", text) for text in study.findings]
     notes = (*overview.notes, *findings)
     parts = answer_text.format_answer(replace(overview, notes=notes), width)
@@ -86,7 +88,7 @@ def _format_times_to_target(
     caveats = study.control_warning, verdict.describe_short_runs(study.verdicts)
     parts += [wrap_paragraph(text, width, "! ") for text in caveats if text]
     parts += _format_caveats(study, overview, width)
-    return [*parts, ""] if parts[-1] else parts
+    return parts if parts[-1] else parts[:-1]
 
 
 def _format_study(study: StudyReport, overview: Overview, width: int) -> list[str]:

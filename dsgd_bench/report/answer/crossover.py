@@ -1,21 +1,26 @@
 """The crossover of a scan: the values of one setting at which a rival wins."""
 
 from collections.abc import Callable, Hashable, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import DISTURBANCE_PREFIXES, LABEL_PREFIXES
+from dsgd_bench.analysis.decision.result import Outcome, Result
 from dsgd_bench.analysis.display_names import read_slow_links
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.analysis.size_sweeps import list_condition_keys
 from dsgd_bench.io.phrases import join_names, pluralize
-from dsgd_bench.report.answer.grid import Column, read_mean_delay
-from dsgd_bench.report.answer.result_lines import format_ratio, name_baseline
-from dsgd_bench.report.tables.numbers import TIMES, format_si
-from dsgd_bench.spec.own_batch import list_replaced_keys
+from dsgd_bench.report.answer.grid import Column, choose_typical_trial, read_mean_delay
+from dsgd_bench.report.answer.main_table import select_columns
+from dsgd_bench.report.answer.names import capitalize
+from dsgd_bench.report.tables.numbers import TIMES, format_range, format_si
 
 LINK_PREFIXES = ("network.name", "network.inter_node.", "slowdown.links.bandwidth")
 """Prefixes of the settings in which the conditions of a scan of link rates differ."""
+
+SIZES = "sizes"
+"""The axis of a scan of the numbers of nodes or ranks."""
 
 MIN_VALUES = 3
 """Number of values from which a scan without a win is stated among other conditions."""
@@ -35,10 +40,46 @@ class Axis(NamedTuple):
 
 
 class Point(NamedTuple):
-    """A value of a scan in words, and its column."""
+    """A value of a scan, the same in words, and its column."""
 
+    value: float
     label: str
     column: Column
+
+    @property
+    def result(self) -> Result:
+        """The result at this value."""
+        return self.column.verdict.result
+
+    @property
+    def rival_wins(self) -> bool:
+        """Whether a rival is significantly faster than all-reduce."""
+        return bool(self.result.winner) and self.result.rival_leads
+
+
+class Scan(NamedTuple):
+    """The results along one axis, ascending; `condition` names what they share."""
+
+    axis: str
+    condition: str
+    points: list[Point]
+
+    def record(self) -> dict[str, object]:
+        """Return the scan as JSON values."""
+        crossovers = []
+        for low, high in pairwise(self.points):
+            if low.rival_wins != high.rival_wins:
+                crossovers.append([low.value, high.value])
+        return {
+            "axis": self.axis,
+            "condition": self.condition,
+            "points": [
+                {"value": point.value, "result": point.result.record()}
+                for point in self.points
+            ],
+            "crossovers": crossovers,
+            "sentence": describe_scan(self),
+        }
 
 
 def read_link_rate(trial: TrialInfo) -> float:
@@ -87,41 +128,58 @@ def list_size_scans(columns: Sequence[Column]) -> list[list[Column]]:
     return scans
 
 
-def describe_scans(columns: Sequence[Column], shown: Sequence[Column]) -> str:
-    """Return a sentence for each scan of the `shown` conditions, or of the sizes."""
-    compared = [column for column in shown if column.verdict.result.is_over_all_reduce]
-    if not compared:
-        return ""
-    sentences = []
+def find_scans(columns: Sequence[Column]) -> list[Scan]:
+    """Return the scans worth stating, with only the points that have a result."""
+    if not columns:
+        return []
+    shown = select_columns(columns)
+    all_slowed = [column for column in shown if column.trial.slowdown != "none"]
+    scans = []
     for axis in AXES:
-        for scan in _find_scans(axis, shown):
-            slowed = [x.column for x in scan if x.column.trial.slowdown != "none"]
-            is_all = len(slowed) == sum(x.trial.slowdown != "none" for x in shown)
-            if is_all or len(slowed) >= MIN_VALUES or any(map(_rival_wins, slowed)):
-                prefix = f"at {axis.name} of"
-                sentences.append(_describe_scan(prefix, scan, _name_shared(slowed)))
+        for points in _list_series(axis, shown):
+            slowed = [x for x in points if x.column.trial.slowdown != "none"]
+            # The default sweep has two stragglers, which are no scan by themselves.
+            is_intended = len(slowed) == len(all_slowed) or len(slowed) >= MIN_VALUES
+            if is_intended or any(point.rival_wins for point in slowed):
+                condition = _name_shared([point.column for point in slowed])
+                scans.append(Scan(axis.name, condition, points))
     for sizes in list_size_scans(columns):
-        scan = [Point(pluralize(x.size, x.unit), x) for x in sizes]
-        sentences.append(_describe_scan("on", scan, sizes[0].phrase))
-    if not sentences and not any(map(_rival_wins, columns)):
-        sizes = sorted(columns, key=lambda column: column.size)
-        small, large = sizes[0], sizes[-1]
-        if small.size < large.size:
-            span = f"{small.size} to {large.size} {large.unit}s"
-            return f"No rival wins significantly on {span}."
-    return " ".join(sentences)
+        points = [Point(x.size, pluralize(x.size, x.unit), x) for x in sizes]
+        scans.append(Scan(SIZES, sizes[0].phrase, points))
+
+    decided = []
+    for scan in scans:
+        points = [point for point in scan.points if _has_result(point.result)]
+        if len(points) > 1:
+            decided.append(scan._replace(points=points))
+    return decided
 
 
-def _find_scans(axis: Axis, columns: Sequence[Column]) -> list[list[Point]]:
+def _has_result(result: Result) -> bool:
+    """Return whether a result says anything about a rival and all-reduce."""
+    if result.is_provisional or result.outcome is Outcome.UNRELIABLE:
+        return False
+    return result.is_over_all_reduce
+
+
+def _list_series(axis: Axis, columns: Sequence[Column]) -> list[list[Point]]:
     """Return the series of columns that differ only along an axis, ascending."""
-    trials = []
-    for column in columns:
-        own = [config.trial for config in column.verdict.configs]
-        trials.append(min(own, key=lambda x: len(list_replaced_keys(x.factors))))
-    keys = list_condition_keys(
-        trials, (*LABEL_PREFIXES, labels.CONDITION_KEY, *axis.keys)
-    )
-    series: dict[tuple[Hashable, Hashable], dict[float, Column]] = {}
+    ignored = (*LABEL_PREFIXES, labels.CONDITION_KEY, *axis.keys)
+    # A written budget grows with each value's accumulation, and changes no time to
+    # target. It tells series apart only where the study compares several budgets.
+    series = _group_columns(axis, columns, (*ignored, labels.BUDGET_PREFIX))
+    if any(len({x.value for x in points}) < len(points) for points in series):
+        series = _group_columns(axis, columns, ignored)
+    return series
+
+
+def _group_columns(
+    axis: Axis, columns: Sequence[Column], ignored: tuple[str, ...]
+) -> list[list[Point]]:
+    """Return `_list_series`, given the settings in which a series may differ."""
+    trials = [choose_typical_trial(column.verdict) for column in columns]
+    keys = list_condition_keys(trials, ignored)
+    series: dict[tuple[Hashable, Hashable], list[Point]] = {}
     undisturbed: dict[Hashable, Column] = {}
     for column, trial in zip(columns, trials, strict=True):
         case: Hashable = column.size, tuple(map(trial.factors.get, keys))
@@ -132,86 +190,80 @@ def _find_scans(axis: Axis, columns: Sequence[Column]) -> list[list[Point]]:
             and not key.startswith((*axis.keys, labels.RECOVERY_KEY))
         )
         if value := axis.read(trial):
-            series.setdefault((case, disturbance), {})[value] = column
+            point = Point(value, axis.format(value), column)
+            series.setdefault((case, disturbance), []).append(point)
         elif trial.slowdown == "none":
             undisturbed[case] = column
-    scans = []
-    for (case, _), by_value in series.items():
-        if len(by_value) < 2:
+
+    found = []
+    for (case, _), points in series.items():
+        values = {point.value for point in points}
+        if len(values) < 2:
             continue
-        if axis.origin is not None and case in undisturbed:
-            by_value[axis.origin] = undisturbed[case]
-        scans.append([Point(axis.format(x), by_value[x]) for x in sorted(by_value)])
-    return scans
+        origin = axis.origin
+        if origin is not None and origin not in values and case in undisturbed:
+            points.append(Point(origin, axis.format(origin), undisturbed[case]))
+        found.append(sorted(points, key=lambda point: point.value))
+    return found
 
 
 def _name_shared(columns: Sequence[Column]) -> str:
     """Return the parts of their names that all columns have."""
-    names = [column.phrase.split(", ") for column in columns] or [[]]
-    return ", ".join(
-        x for x in names[0] if len(names) > 1 and all(x in y for y in names)
-    )
+    if len(columns) < 2:
+        return ""
+    first, *others = (column.phrase.split(", ") for column in columns)
+    return ", ".join(part for part in first if all(part in name for name in others))
 
 
-def _rival_wins(column: Column) -> bool:
-    return bool(column.verdict.result.winner) and column.verdict.result.rival_leads
-
-
-def _describe_scan(prefix: str, scan: Sequence[Point], condition: str) -> str:
-    """Return where a rival wins significantly, and where all-reduce does.
-
-    `prefix` precedes the first value, and its first word any further ones.
-    """
-    won: list[Point] = []
-    ahead: list[Point] = []
-    lost: list[Point] = []
-    for point in scan:
-        result = point.column.verdict.result
-        if result.rival_leads:
-            (won if result.winner else ahead).append(point)
-        elif result.winner and result.is_over_all_reduce:
+def describe_scan(scan: Scan) -> str:
+    """Return one sentence on where a rival wins, and where all-reduce does."""
+    won, ahead, lost, undecided = [], [], [], []
+    for point in scan.points:
+        if point.rival_wins:
+            won.append(point)
+        elif point.result.rival_leads:
+            ahead.append(point)
+        elif point.result.winner:
             lost.append(point)
-    if won:
-        text = _describe_wins(prefix, scan, won)
-    else:
-        subject = "no rival" if condition else "No rival"
-        span = f"{scan[0].label} to {scan[-1].label}"
-        text = f"{subject} wins significantly {prefix} {span}"
-    for points, words in (ahead, "a rival is ahead"), (lost, "all-reduce wins"):
-        if points:
-            values = join_names([point.label for point in points])
-            text += f"; {words} {prefix.split(maxsplit=1)[0]} {values}"
-    return f"With {condition}, {text}." if condition else f"{text}."
+        else:
+            undecided.append(point)
+
+    first = "on" if scan.axis == SIZES else f"at {scan.axis} of"
+    later = "on" if scan.axis == SIZES else "at"
+    clauses = [_describe_wins(won, scan, first)]
+    if ahead:
+        clauses.append(f"a rival was ahead {later} {_span(ahead, scan)}")
+    if won and undecided:
+        clauses.append(f"neither wins {later} {_span(undecided, scan)}")
+    if lost:
+        clauses.append(f"all-reduce wins {later} {_span(lost, scan)}")
+
+    text = "; ".join(clauses)
+    if scan.condition:
+        return f"With {scan.condition}, {text}."
+    return f"{text}." if won else f"{capitalize(text)}."
 
 
-def _describe_wins(prefix: str, scan: Sequence[Point], won: Sequence[Point]) -> str:
-    """Return the last win and the next value, or all values if they alternate."""
-    wins = [_rival_wins(point.column) for point in scan]
-    others = [point for point in scan if not _rival_wins(point.column)]
-    rivals = {row.name for x in won if (row := x.column.verdict.result.rival)}
-    named, direction = won, ""
-    if others and all(wins[: len(won)]):
-        named, others, direction = won[-1:], others[:1], " and below"
-    elif others and all(wins[-len(won) :]):
-        named, others, direction = won[:1], others[-1:], " and above"
+def _describe_wins(won: Sequence[Point], scan: Scan, preposition: str) -> str:
+    """Return the winning rivals, their values of the axis, and their speedups."""
+    if not won:
+        return f"no rival wins significantly {preposition} {_span(scan.points, scan)}"
+    rivals = {point.result.rival.name for point in won if point.result.rival}
+    text = f"{join_names(sorted(rivals), 'or')} beats all-reduce"
+    results = [point.result for point in won]
+    if all(result.speedup and not result.is_bound for result in results):
+        gains = format_range([f"{result.speedup:.1f}" for result in results])
+        text += f" by {gains}{TIMES}"
+    text += f" {preposition} {_span(won, scan)}"
+    if len(won) == len(scan.points):
+        text += ", so any crossover is outside this range"
+    return text
 
-    values = []
-    for label, column in named:
-        result = column.verdict.result
-        is_known = result.speedup and not result.is_bound
-        values.append(
-            f"{label} ({format_ratio(result.speedup or 0)}{TIMES})"
-            if is_known
-            else label
-        )
-    names = join_names(sorted(rivals), "or")
-    baseline = name_baseline([point.column for point in won])
-    text = f"{names} beats the {baseline} {prefix} {join_names(values)}"
-    if not others:
-        return f"{text}, so any crossover is outside this range"
-    is_open = any((x.column.verdict.result.speedup or 0) > 1 for x in others)
-    rest = join_names([point.label for point in others], "or")
-    return (
-        f"{text}{direction if len(won) > 1 else ''}, but not"
-        f" {'significantly ' if is_open else ''}{prefix.split(maxsplit=1)[0]} {rest}"
-    )
+
+def _span(points: Sequence[Point], scan: Scan) -> str:
+    """Return some values of a scan; more than two neighbors become a range."""
+    values = [point.value for point in scan.points]
+    first, last = values.index(points[0].value), values.index(points[-1].value)
+    if len(points) > 2 and last - first + 1 == len(points):
+        return f"{points[0].label} to {points[-1].label}"
+    return join_names([point.label for point in points])

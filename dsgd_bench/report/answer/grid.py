@@ -1,7 +1,7 @@
 """A study as one grid of rows, sizes and conditions, for its table and key figures."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
 
@@ -122,40 +122,74 @@ def list_columns(verdicts: Sequence[Verdict]) -> list[Column]:
     """Return one column per verdict, ordered by condition and then by size."""
     configs = [config for verdict in verdicts for config in verdict.configs]
     trials = [config.trial for config in configs]
-    unit, further = choose_size_unit(configs), name_further_conditions(trials)
+    unit = choose_size_unit(configs)
     keys = [key for key in list_condition_keys(trials) if key != labels.CONDITION_KEY]
+    further = name_further_conditions(trials)
     slowdowns = name_slowdowns(trials)
     if list(slowdowns) == ["none"] and not further:
-        slowdowns["none"] = ""
-    has_own_targets = any(trial.cell.problem for trial in trials) and (
-        len({trial.target for trial in trials}) > 1
-        and not any(key.startswith("measure.target") for key in keys)
-    )
+        slowdowns["none"] = ""  # nothing else is there to tell it from
+    has_own_targets = _has_own_targets(trials, keys)
 
     columns = []
     for verdict in verdicts:
-        rivals = [config.trial for config in verdict.configs]
-        trial = min(rivals, key=lambda rival: len(list_replaced_keys(rival.factors)))
-        rates = {key: format_bit_rate(rate) for key, rate in _read_rates(trial, keys)}
+        trial = choose_typical_trial(verdict)
         name = further.get(trial.id, "")
-        settings_by_key = {**trial.factors, **rates}
-        if name.startswith(LARGE_MESSAGES_NAME):
-            settings_by_key.pop(labels.PARAMETERS_KEY, None)
-        parts = [
-            labels.format_settings(settings_by_key, keys),
-            trial.target if has_own_targets else "",
-            name,
-        ]
-        has_namesake = trial.cell.table == "conditions" and any(
-            further.get(x.id) == name and x.slowdown != trial.slowdown for x in trials
-        )
-        slowdown = slowdowns[trial.slowdown] if has_namesake or not name else ""
+        parts = [_format_settings(trial, keys, name)]
+        if has_own_targets and trial.target:
+            parts.append(trial.target)
+        parts.append(name)
+
         if name == LARGE_MESSAGES_NAME and trial.slowdown != "none":
             is_throttled = trial.slowdown == read_slow_links(trial).label
             slowdown = THROTTLED if is_throttled else slowdowns[trial.slowdown]
+        elif name and not _has_namesake(trial, trials, further):
+            slowdown = ""  # the condition's name stands for its slowdown
+        else:
+            slowdown = slowdowns[trial.slowdown]
         settings, size = ", ".join(filter(None, parts)), trial.ranks // unit.ranks
         columns.append(Column(verdict, size, unit.name, settings, slowdown))
+    return _sort_columns(columns, keys)
 
+
+def choose_typical_trial(verdict: Verdict) -> TrialInfo:
+    """Return the trial with most of the condition's settings, and fewest of its own."""
+    trials = [config.trial for config in verdict.configs]
+    return min(trials, key=lambda trial: len(list_replaced_keys(trial.factors)))
+
+
+def _has_own_targets(trials: Sequence[TrialInfo], keys: Sequence[str]) -> bool:
+    """Return whether pilots gave several problems targets that no varied key names."""
+    if not any(trial.cell.problem for trial in trials):
+        return False
+    if any(key.startswith("measure.target") for key in keys):
+        return False
+    return len({trial.target for trial in trials}) > 1
+
+
+def _format_settings(trial: TrialInfo, keys: list[str], name: str) -> str:
+    """Return a trial's values of the varied `keys`, given its condition's `name`."""
+    settings = dict(trial.factors)
+    for key, rate in _read_rates(trial, keys):
+        settings[key] = format_bit_rate(rate)
+    if name.startswith(LARGE_MESSAGES_NAME):  # that name already implies the size
+        settings.pop(labels.PARAMETERS_KEY, None)
+    return labels.format_settings(settings, keys)
+
+
+def _has_namesake(
+    trial: TrialInfo, trials: Sequence[TrialInfo], further: Mapping[str, str]
+) -> bool:
+    """Return whether a table of ``[conditions]`` has several slowdowns."""
+    if trial.cell.table != "conditions":
+        return False
+    for other in trials:
+        has_same_name = further.get(other.id) == further[trial.id]
+        if has_same_name and other.slowdown != trial.slowdown:
+            return True
+    return False
+
+
+def _sort_columns(columns: Sequence[Column], keys: Sequence[str]) -> list[Column]:
     # The largest size is the most likely to have every condition.
     largest_first = sorted(columns, key=lambda column: -column.size)
     largest_first.sort(key=lambda column: _read_rates(column.trial, keys))

@@ -1,24 +1,21 @@
-"""The answer's tables of results and times at the largest size, with footnotes."""
+"""The answer's table of times at the largest size, with one row per condition."""
 
 from collections.abc import Sequence
 from dataclasses import replace
-from math import inf
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_groups
-from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer import result_lines, setup, table
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.report.answer import table
 from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.answer.overview import Note
-from dsgd_bench.report.tables.table import ReportTable
+from dsgd_bench.report.answer.names import name_baseline
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec import communication
-from dsgd_bench.spec.forms import DROP_STRAGGLERS
 
 PLAIN = "plain all-reduce"
 
-VARIANT_NOTE = "Our variant of the published algorithm."
+VARIANT_MARK = "*"
 
 
 def select_columns(columns: Sequence[Column]) -> list[Column]:
@@ -33,89 +30,78 @@ def select_rows(columns: Sequence[Column]) -> table.Rows:
     if not all("protocol" in column.trial.factors for column in columns):
         return rows
     rivals = {name: x for name, x in rows.items() if _is_rival(_first(x))}
-    if any(_is_form(x) for column in columns for x in column.verdict.configs):
+    if _has_forms(columns):
         plain = list(map(find_plain, columns))
         best = list(map(_find_best, columns))
         groups = {name_groups(config.trial) for config in best if config}
         suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
         rows = {PLAIN + suffix: plain} if any(plain) else {}
-        return rows | {result_lines.name_baseline(columns) + suffix: best} | rivals
+        return rows | {name_baseline(columns) + suffix: best} | rivals
     # The control is in the full table, and causes a warning.
     ranked = {name: x for name, x in rows.items() if not _first(x).is_control}
     return ranked or rows
 
 
-def build_tables(
-    columns: Sequence[Column],
-) -> tuple[ReportTable, ReportTable, list[Note]]:
-    """Return the results and the times of `select_columns`, and their footnotes."""
-    footnotes: list[Note] = []
+def name_places(columns: Sequence[Column]) -> list[str]:
+    """Return the condition, the size, or both, of each of `select_columns`."""
+    has_sizes = len({column.size for column in columns}) > 1
+    has_conditions = len({column.condition for column in columns}) > 1
+    places = []
+    for column in columns:
+        size = pluralize(column.size, column.unit)
+        if has_sizes and has_conditions and column.phrase:
+            places.append(f"{column.phrase}, {size}")
+        elif has_sizes or not column.phrase:
+            places.append(size)
+        else:
+            places.append(column.phrase)
+    return places
 
-    def add_footnote(text: str) -> str:
-        footnotes.append(Note(f"({len(footnotes) + 1})", text))
-        return f" {footnotes[-1].label}"
 
-    marks: dict[tuple[int, int], str] = {}
-    told = [
-        x
-        for x in columns
-        if _is_told(x.verdict.result.baseline) or _is_told(_find_best(x))
-    ]
-    told_mark = add_footnote(_describe_told(told, columns)) if told else ""
-    is_padded = [labels.PARAMETERS_KEY in column.trial.factors for column in columns]
-    padded_mark = ""
-    if any(is_padded) and not all(is_padded):
-        padded_mark = add_footnote(setup.describe_padding(columns))
-    for index, column in enumerate(columns):
-        result = column.verdict.result
-        marks[index, 0] = padded_mark if is_padded[index] else ""
-        is_unmarked = not _is_told(_find_best(column))
-        if _is_told(result.baseline) and (
-            result.winner is result.baseline or is_unmarked
-        ):
-            marks[index, 1] = told_mark
-
+def build_table(columns: Sequence[Column]) -> ReportTable:
+    """Return the times of `select_columns`, with a mark on our own variants."""
     rows = select_rows(columns)
-    times, cells = table.format_table(columns, rows), []
-    has_variant = any(_is_variant(x) for configs in rows.values() for x in configs)
-    variant_mark = add_footnote(VARIANT_NOTE) if has_variant else ""
-    for (name, *texts), configs in zip(times.cells, rows.values(), strict=True):
-        is_variant = all(_is_variant(config) for config in configs if config)
+    times = table.format_table(columns, rows)
+    by_algorithm = []
+    for (name, *cells), configs in zip(times.cells, rows.values(), strict=True):
+        if all(_is_variant(config) for config in configs if config):
+            by_algorithm.append((name + VARIANT_MARK, *cells))
+            continue
         for index, config in enumerate(configs):
-            if _is_told(config) and any(columns[index] is column for column in told):
-                texts[index] += told_mark
-            if _is_variant(config) and not is_variant:
-                texts[index] += variant_mark
-        cells.append((name + variant_mark if is_variant else name, *texts))
-    results = result_lines.build_table(columns, marks)
-    return results, replace(times, cells=tuple(cells)), footnotes
+            if _is_variant(config):
+                cells[index] += VARIANT_MARK
+        by_algorithm.append((name, *cells))
+
+    header = [ReportColumn("", "", str, left=True)]
+    header += [ReportColumn(name, "", str) for name, *_ in by_algorithm]
+    by_condition = []
+    for index, place in enumerate(name_places(columns), 1):
+        by_condition.append((place, *(row[index] for row in by_algorithm)))
+    transposed = ReportTable(tuple(header), tuple(by_condition))
+    if table.fits(transposed, table.MAX_COLUMNS):
+        return transposed
+    # Many algorithms, or long names, are easier to read one below the other.
+    corner = replace(times.columns[0], unit="")
+    return ReportTable((corner, *times.columns[1:]), tuple(by_algorithm))
 
 
-def _is_told(config: ConfigSummary | None) -> bool:
-    """Return whether a row drops the ranks that the study names as slow."""
-    return bool(config and config.trial.settings.get(DROP_STRAGGLERS))
+def describe_marks(columns: Sequence[Column]) -> str:
+    """Return the line below the table: its mark, and which all-reduce is compared."""
+    rows = select_rows(columns)
+    sentences = []
+    if any(_is_variant(config) for configs in rows.values() for config in configs):
+        sentences.append(f"{VARIANT_MARK} Our variant of the algorithm.")
+    is_compared = any(column.verdict.result.is_over_all_reduce for column in columns)
+    if is_compared and _has_forms(columns):
+        sentences.append(f"The results use the {name_baseline(columns)}.")
+    return " ".join(sentences)
 
 
-def _describe_told(told: Sequence[Column], columns: Sequence[Column]) -> str:
-    """Return the footnote, with the times of the form that measures the speeds."""
-    unit, unit_seconds = table.choose_unit(columns)
-    times = []
-    for column in told:
-        forms = [
-            x
-            for x in column.verdict.configs
-            if x.trial.facts and x.trial.facts.balances
-        ]
-        seconds = min(
-            (median_seconds(x) for x in forms if not _is_told(x)), default=inf
-        )
-        if seconds < inf:
-            times.append(table.format_time(seconds / unit_seconds))
-    text = "Told which rank is slow. If it must measure that,"
-    if not times:
-        return f"{text} there is no time to compare."
-    exception = ", where it has a time" if len(times) < len(told) else ""
-    return f"{text} it takes {join_names(times)} {unit}{exception}."
+def _has_forms(columns: Sequence[Column]) -> bool:
+    """Return whether a sweep has run all-reduce in other forms than the plain one."""
+    if not all("protocol" in column.trial.factors for column in columns):
+        return False
+    return any(_is_form(x) for column in columns for x in column.verdict.configs)
 
 
 def _first(configs: Sequence[ConfigSummary | None]) -> ConfigSummary:

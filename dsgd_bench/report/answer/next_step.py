@@ -6,7 +6,7 @@ from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import NEW_SEEDS
-from dsgd_bench.analysis.decision.result import Remedy
+from dsgd_bench.analysis.decision.result import Outcome, Remedy
 from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
@@ -24,6 +24,11 @@ RATE_DIVISOR = 4
 
 CONFIRM_ADVICE = (
     f"To test the speedups on {NEW_SEEDS} new seeds, run again with --confirm"
+)
+
+CONTENDERS_ADVICE = (
+    f"To search the learning rates and test the speedups on {NEW_SEEDS} new seeds, run"
+    " again with --contenders --confirm"
 )
 
 
@@ -46,11 +51,28 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return _advise_on_misses(missed)
     if not (headline.verdict.behind or len(headline.verdict.leaders) > 1):
         return ""
-    repeats = _advise_on_significance(select_columns(columns))
+    return _advise_on_evidence(headline, columns, untuned)
+
+
+def _advise_on_evidence(
+    headline: Column, columns: Sequence[Column], untuned: Sequence[ConfigSummary]
+) -> str:
+    """Return the searches or the repeats that would make a ranking reliable."""
+    shown = select_columns(columns)
+    if any(map(_needs_searched_rates, shown)):
+        return CONTENDERS_ADVICE
+    repeats = _advise_on_significance(shown)
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
     if headline.trial.target and untuned and not is_confirmed_first:
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
+
+
+def _needs_searched_rates(column: Column) -> bool:
+    """Return whether a sweep's one run has no winner because of a pilot's rate."""
+    result = column.verdict.result
+    is_withheld = result.is_provisional and result.outcome is Outcome.NO_WINNER
+    return is_withheld and result.rival is not None and result.rival.has_pilot_rate
 
 
 def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:

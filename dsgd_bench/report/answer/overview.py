@@ -19,6 +19,32 @@ class Note(NamedTuple):
     is_code: bool = False
 
 
+class ResultText(NamedTuple):
+    """A condition's result as the page shows it.
+
+    Attributes
+    ----------
+    place : str
+        The condition, or the size.
+    subject : str
+        The name in `statement` that is emphasized; empty if nobody leads.
+    statement, remarks, why : str
+        The comparison, the sentences that qualify it, and its causes.
+    settings : str
+        The form and the settings of the leader.
+    is_missing : bool
+        Whether `statement` only says why there is no result.
+    """
+
+    place: str
+    subject: str
+    statement: str
+    remarks: str
+    why: str
+    settings: str
+    is_missing: bool
+
+
 @dataclass(frozen=True)
 class Overview:
     """The parts of a report's opening, in the order in which they are shown.
@@ -27,8 +53,7 @@ class Overview:
     ----------
     lead, answer_tables, notes
         The answer in plain words. A short report adds only the caveats to it. With
-        `has_grid`, the order is `setup`, the tables and the notes, and `lead` has
-        the first table in sentences.
+        `has_grid`, `lead` is the finding, which the times and the results follow.
     tables : tuple of TableSection
         The table of a grid with all its rows and sizes, and an empty title.
     sentences : tuple of str
@@ -50,11 +75,17 @@ class Overview:
     has_grid : bool
         Whether `answer_tables` are the results and the times of the conditions.
     setup : tuple of Note
-        What was trained, and on which machine.
+        What was trained.
     full_table : ReportTable or None
         The table in `tables`, if it has times that the answer leaves out.
     result_trials : tuple of str
         The id of the trial to which each line of results links.
+    caption, footnote : str
+        The lines above and below the table of times.
+    method : str
+        Which part of the results is measured, and which is simulated.
+    results : tuple of ResultText
+        The parts of each line of results.
     """
 
     lead: str = ""
@@ -74,3 +105,7 @@ class Overview:
     setup: tuple[Note, ...] = ()
     full_table: ReportTable | None = None
     result_trials: tuple[str, ...] = ()
+    caption: str = ""
+    footnote: str = ""
+    method: str = ""
+    results: tuple[ResultText, ...] = ()

@@ -1,154 +1,249 @@
-"""A condition's result in words: as a line of the answer, and as a sentence."""
+"""A condition's result in sentences: the comparison, its cause, and remarks.
 
-import textwrap
-from collections.abc import Mapping, Sequence
-from itertools import zip_longest
-from math import log
+The faster side is always the subject, so that no ratio is below 1.
+"""
 
+from math import inf
+from typing import NamedTuple
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.confirmation import NEW_SEEDS
 from dsgd_bench.analysis.decision.result import Basis, Outcome, Remedy, Result
-from dsgd_bench.io.alignment import GAP, align_row
-from dsgd_bench.io.escape import printable
-from dsgd_bench.io.phrases import join_names, pluralize
-from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.answer.verdict import no_winner_reason
-from dsgd_bench.report.tables.numbers import MISSING, format_number
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.analysis.decision.runners_up import is_told
+from dsgd_bench.analysis.decision.verdict import Verdict
+from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.answer import single_run, verdict_reason
+from dsgd_bench.report.answer.names import ALL_REDUCE, name_side, name_subject
+from dsgd_bench.report.answer.no_winner import describe_no_winner
+from dsgd_bench.report.answer.ratios import compare_samples, compare_speed, format_ratio
 from dsgd_bench.spec.tuning import TOLERANCE
 
-LEADER_WORDS = {Outcome.WIN: "wins", Outcome.AHEAD: "ahead", Outcome.UNOPPOSED: "alone"}
-
 REMEDY_WORDS = {
-    Remedy.CONFIRM: "needs --confirm",
-    Remedy.ESTIMATE: "needs --estimate",
-    Remedy.REPEATS: "needs {} repeats",
+    Remedy.CONFIRM: "use --confirm",
+    Remedy.ESTIMATE: "use --estimate",
+    Remedy.REPEATS: "run {} repeats",
 }
 
-MIN_HEADING_COLUMNS = 20
+
+class Sides(NamedTuple):
+    """The two compared rows; the ratios of `result` are those of the `faster` one."""
+
+    faster: ConfigSummary
+    slower: ConfigSummary
+    result: Result
 
 
-def name_baseline(columns: Sequence[Column]) -> str:
-    """Return "best all-reduce" if all suitable forms ran, or else a weaker name."""
-    is_best = all(column.verdict.has_best_all_reduce for column in columns)
-    return f"{'best' if is_best else 'fastest'} all-reduce"
-
-
-def word_outcome(result: Result) -> str:
-    """Return "AD-PSGD wins" or "too close to call"."""
-    if result.leader is None:
-        low, high = result.interval or (1.0, 1.0)
-        is_small = abs(log(result.speedup or 1.0)) < log(1 + TOLERANCE)
-        if result.outcome is Outcome.TOO_CLOSE and is_small and not low <= 1 <= high:
-            return f"under {100 * TOLERANCE:g} % apart"
-        return result.outcome.value
-    is_baseline = result.is_over_all_reduce and not result.rival_leads
-    name = "all-reduce" if is_baseline else result.leader.name
-    return f"{name} {LEADER_WORDS[result.outcome]}"
-
-
-def format_speedup(result: Result) -> str:
-    """Return "1.30 (1.17 to 1.45)", "> 2.00", or ``""`` if there is none."""
+def order_sides(result: Result) -> Sides | None:
+    """Return the compared rows by speed; None if the result compares nothing."""
+    if result.rival is None or result.baseline is None:
+        return None
     if result.speedup is None:
-        return ""
-    text = format_ratio(result.speedup)
+        is_rival_slower = result.leader is result.baseline
+    else:
+        is_rival_slower = result.speedup < 1
+    if is_rival_slower:
+        return Sides(result.baseline, result.rival, result.swap_sides())
+    return Sides(result.rival, result.baseline, result)
+
+
+def describe_result(verdict: Verdict) -> str:
+    """Return the result with its cause and all remarks."""
+    return " ".join([state_result(verdict), *list_remarks(verdict)])
+
+
+def state_result(verdict: Verdict, *, has_cause: bool = True) -> str:
+    """Return the sentence that compares the two sides, or says why none does."""
+    result = verdict.result
+    if verdict.winner is None:
+        return describe_no_winner(verdict)
+    if result.outcome is Outcome.UNRELIABLE:
+        return f"No result, because {join_names(verdict.doubts)}."
+    sides = order_sides(result)
+    if sides is None:
+        subject = name_subject(verdict.winner, result)
+        return f"{subject} has no other algorithm to compare with."
+    if result.is_provisional:
+        sentences = [single_run.state_break_even(result)]
+        if has_cause:
+            sentences.append(single_run.explain_throughput(result))
+        return " ".join(filter(None, sentences))
+
+    opening = _open_comparison(sides)
+    name = name_side if opening else name_subject
+    text = f"{opening}{name(sides.faster, result)} {_compare(sides)}"
+    text += f" {name_side(sides.slower, result)}"
+    if has_cause and result.leader and (cause := find_cause(sides)):
+        text += f", which {cause}"
+    return f"{text}."
+
+
+def _open_comparison(sides: Sides) -> str:
+    """Return the words before the subject: a missing lead, and the evidence."""
+    result = sides.result
+    low, _ = result.interval or (0.0, inf)
+    if result.outcome is Outcome.TIE:
+        judgement = "A tie: "
+    elif result.outcome is not Outcome.TOO_CLOSE:
+        judgement = ""
+    elif low > 1 and (result.speedup or inf) < 1 + TOLERANCE:
+        # "Too close to call" would contradict an interval that excludes 1.
+        judgement = f"Under {100 * TOLERANCE:g} % apart: "
+    else:
+        judgement = "Too close to call: "
+
+    runs = len(sides.faster.group.seeds & sides.slower.group.seeds)
+    if result.basis is Basis.SIMULATED_SEEDS:  # the sentence on the method says so
+        return judgement
+    if result.basis is Basis.NEW_SEEDS:
+        evidence = f"on {NEW_SEEDS} new seeds, "
+    elif runs == 0:
+        evidence = "on different seeds, "
+    elif runs == 1:
+        evidence = "in one run, "
+    else:
+        evidence = f"in {runs} runs, "
+    return judgement + evidence if judgement else evidence.capitalize()
+
+
+def _compare(sides: Sides) -> str:
+    """Return the words between the two names, such as "is 1.30 times as fast as"."""
+    result = sides.result
+    if result.speedup is None:
+        return "was ahead of"
+    ratio = format_ratio(result.speedup)
     if result.is_bound:
-        return f"{'>' if result.speedup > 1 else '<'} {text}"
-    if result.interval:
-        text += f" ({' to '.join(map(format_ratio, result.interval))})"
-    return text
+        ratio = f"more than {ratio}"
+    elif result.interval:
+        low, high = result.interval
+        ratio += f" ({format_ratio(low)} to {format_ratio(high)})"
+    verb = "is" if result.basis is Basis.SIMULATED_SEEDS else "was"
+    measure = "" if sides.faster.trial.target else " per epoch"
+    return f"{verb} {ratio} times as fast{measure} as"
 
 
-def format_ratio(ratio: float) -> str:
-    """Return a ratio near 1 with two decimals, and any other with three digits."""
-    return f"{ratio:.2f}" if 0.1 <= ratio < 1 else format_number(ratio)
+def summarize_result(result: Result) -> str:
+    """Return the result in a few words, for the title of a figure's panel."""
+    sides = order_sides(result)
+    if result.is_provisional:
+        return "one run names no winner"
+    if sides is None or result.leader is None:
+        return result.outcome.value
+    verb = "wins" if result.winner else "is ahead"
+    return f"{name_side(sides.faster, result)} {verb}"
 
 
-def word_basis(result: Result) -> str:
-    """Return "one run", "6 new seeds" or "32 simulated seeds"."""
-    return "one run" if result.seeds == 1 else f"{result.seeds} {result.basis.value}"
+def find_cause(sides: Sides) -> str:
+    """Return why the slower side lost, as a verb phrase, or ``""``."""
+    faster, slower, result = sides
+    if median_seconds(slower) == inf and result.basis is not Basis.SIMULATED_SEEDS:
+        return verdict_reason.describe_failure(slower)
+    if result.factors and _is_decided_by_samples(result):
+        return f"needs {compare_samples(1 / result.factors[1])} samples"
+
+    if result.basis is Basis.RUNS:
+        cause = verdict_reason.find_cause(faster, slower)
+    else:  # the first run may have another order, but its time shares hold
+        cause = verdict_reason.find_costliest_category(faster, slower)
+    if cause:
+        return str(verdict_reason.for_answer(cause, slower))
+    if result.factors:
+        return f"processes samples {compare_speed(1 / result.factors[0])}"
+    return ""
 
 
-def build_table(
-    columns: Sequence[Column], marks: Mapping[tuple[int, int], str]
-) -> ReportTable:
-    """Return one line per column; `marks` has footnotes by line and cell."""
-    results = [column.verdict.result for column in columns]
-    timed = [result for result in results if result.speedup]
-    bases = [word_basis(result) for result in timed]
-    usual = max(bases, key=lambda x: (len(x), bases.count(x)), default="")
-    has_sizes = len({column.size for column in columns}) > 1
-    is_one_condition = has_sizes and len({x.condition for x in columns}) == 1
+def _is_decided_by_samples(result: Result) -> bool:
+    """Return whether fewer samples gain the faster side more than its throughput."""
+    throughput, samples = result.factors or (1.0, 1.0)
+    return 1 / samples > throughput
 
-    lines = []
-    for index, (column, result) in enumerate(zip(columns, results, strict=True)):
-        size = pluralize(column.size, column.unit)
-        place = ", ".join(filter(None, (column.phrase, size if has_sizes else "")))
-        speedup = format_speedup(result)
-        if speedup and result.baseline and not result.is_over_all_reduce:
-            speedup += f" over {result.baseline.name}"
-        if speedup and word_basis(result) != usual:
-            speedup += f" in {word_basis(result)}"
-        remedy = REMEDY_WORDS[result.remedy] if result.remedy else ""
-        cells = (
-            size if is_one_condition else place or size,
-            word_outcome(result),
-            result.rival.name if result.rival else MISSING,
-            ", ".join(filter(None, (speedup, remedy.format(result.repeats))))
-            or MISSING,
+
+def explain_result(verdict: Verdict) -> str:
+    """Return the cause of a result and the two factors of its speedup, for the page."""
+    result, sides = verdict.result, order_sides(verdict.result)
+    if sides is None or result.rival is None or result.outcome is Outcome.UNRELIABLE:
+        return ""
+    if result.is_provisional:
+        return single_run.explain_throughput(result)
+    sentences = []
+    # If the samples decide, the second sentence already has the cause.
+    has_other_cause = result.leader and not _is_decided_by_samples(sides.result)
+    if has_other_cause and (cause := find_cause(sides)):
+        sentences.append(f"{name_subject(sides.slower, result)} {cause}.")
+    if result.factors:
+        throughput, samples = result.factors
+        link = "but" if (throughput > 1) == (samples > 1) else "and"
+        sentences.append(
+            f"{name_subject(result.rival, result)} processes samples"
+            f" {compare_speed(throughput)}, {link} needs"
+            f" {compare_samples(samples)} samples."
         )
-        lines.append(tuple(x + marks.get((index, i), "") for i, x in enumerate(cells)))
-
-    speedup = "speedup"
-    if any(result.is_over_all_reduce for result in results):
-        speedup += f" over {name_baseline(columns)}"
-    if any(result.interval for result in timed):
-        speedup += " (95 %)"
-    condition = columns[0].phrase if is_one_condition else ""
-    corner = ", ".join(filter(None, (condition, usual)))
-    names = corner, "result", "best rival", speedup
-    header = tuple(ReportColumn(name, "", str, left=True) for name in names)
-    return ReportTable(header, tuple(lines))
+    return " ".join(sentences)
 
 
-def render_text(table: ReportTable, width: int) -> list[str]:
-    """Return the lines of `build_table`, with headings and long cells wrapped."""
-    names = [printable(column.name) for column in table.columns]
-    cells = [list(map(printable, row)) for row in table.cells]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    for index, name in enumerate(names):
-        widths[index] = max(widths[index], min(len(name), MIN_HEADING_COLUMNS))
-    for _ in range(sum(widths) + len(GAP) * (len(widths) - 1) - width):
-        is_spare = widths[-1] > MIN_HEADING_COLUMNS  # a speedup's remarks wrap best
-        widths[-1 if is_spare else widths.index(max(widths))] -= 1
-
-    lines = []
-    for row in names, *cells:
-        parts = [_wrap(text, max(x, 1)) for text, x in zip(row, widths, strict=True)]
-        if row is names:  # headings end on one line
-            height = max(map(len, parts))
-            parts = [[""] * (height - len(part)) + part for part in parts]
-        for line in zip_longest(*parts, fillvalue=""):
-            lines.append(align_row(line, widths, [True] * len(line)))
-    return lines
-
-
-def _wrap(text: str, width: int) -> list[str]:
-    return textwrap.wrap(text, width, break_on_hyphens=False)
+def list_remarks(verdict: Verdict) -> list[str]:
+    """Return the sentences that qualify `state_result`."""
+    result = verdict.result
+    if verdict.winner is None and verdict.doubts:
+        return [f"Do not rely on this, because {join_names(verdict.doubts)}."]
+    if verdict.winner is None or result.outcome is Outcome.UNRELIABLE:
+        return []
+    remarks = []
+    is_close_in_runs = (
+        result.outcome is Outcome.TOO_CLOSE and result.basis is Basis.RUNS
+    )
+    if result.is_provisional:
+        remarks.append(single_run.describe_run(result))
+    elif is_close_in_runs and verdict.closeness:
+        remarks.append(f"The lead is {verdict.closeness.value}.")
+    remarks.append(_name_close_rivals(result))
+    remarks.append(_describe_told(verdict))
+    remarks.append(_describe_certainty(result))
+    return [remark for remark in remarks if remark]
 
 
-def describe_result(column: Column) -> str:
-    """Return a column's result as a sentence."""
-    verdict, result = column.verdict, column.verdict.result
-    text = word_outcome(result)
-    if result.outcome is Outcome.NO_WINNER:
-        reason = no_winner_reason(verdict, for_readers=True)
-        text = reason[0].lower() + reason[1:].removesuffix(".")
-    elif result.rival and result.baseline and result.speedup:
-        baseline = f"the {name_baseline([column])}"
-        text += (
-            f"; in {word_basis(result)}, {result.rival.name} is"
-            f" {format_speedup(result)} times as fast as"
-            f" {baseline if result.is_over_all_reduce else result.baseline.name}"
-        )
-    if verdict.doubts and result.basis is not Basis.SIMULATED_SEEDS:
-        text += f"; do not rely on this, because {join_names(verdict.doubts)}"
-    return f"{column.place}: {text}."
+def _name_close_rivals(result: Result) -> str:
+    close = [config for config in result.close_rivals if config is not result.baseline]
+    if not (close and result.rival):
+        return ""
+    names = [name_subject(close[0], result), *(config.name for config in close[1:])]
+    verb = "is" if len(names) == 1 else "are"
+    return f"{join_names(names)} {verb} close to {result.rival.name}."
+
+
+def _describe_told(verdict: Verdict) -> str:
+    """Return that all-reduce knew the slow rank, and how it fares otherwise."""
+    result = verdict.result
+    forms = [row for row in verdict.rows if row.trial.is_all_reduce and row.can_win]
+    if not (result.is_over_all_reduce and forms):
+        return ""
+    noun = "rank" if forms[0].trial.slow_ranks == 1 else "ranks"
+    if not is_told(result.baseline):
+        if is_told(forms[0]):
+            return f"Only in the table, {ALL_REDUCE} was told the slow {noun}."
+        return ""
+
+    if result.untold_speedup is None:
+        otherwise = "no time shows how it does otherwise"
+    elif result.untold_speedup >= 1 + TOLERANCE:
+        otherwise = "if not, it loses"
+    elif 1 / result.untold_speedup >= 1 + TOLERANCE:
+        otherwise = "if not, it still leads"
+    else:
+        otherwise = "if not, it is a draw"
+    return f"All-reduce was told the slow {noun}; {otherwise}."
+
+
+def _describe_certainty(result: Result) -> str:
+    """Return whether a lead in runs is significant, or what would decide it."""
+    has_forms = bool(result.rival and "protocol" in result.rival.trial.factors)
+    if result.is_provisional and has_forms and result.remedy is not Remedy.CONFIRM:
+        # Only with this option does --confirm test a condition without a lead.
+        return "To decide, use --contenders --confirm."
+    if result.remedy:
+        return f"To decide, {REMEDY_WORDS[result.remedy].format(result.repeats)}."
+    if result.outcome is Outcome.AHEAD:
+        return "This is not significant."
+    if result.outcome is Outcome.WIN and result.basis is not Basis.SIMULATED_SEEDS:
+        return "This is significant."
+    return ""

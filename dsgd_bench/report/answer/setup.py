@@ -1,4 +1,4 @@
-"""The first lines of an answer: what was trained, how it was timed, and the machine."""
+"""The set-up in the answer: the machine, the model, and what was measured."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import PurePath
@@ -6,9 +6,13 @@ from typing import Any
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.emulated_model import find_emulated_model
+from dsgd_bench.analysis.decision.result import Basis
+from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
 from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.report.answer import table
 from dsgd_bench.report.answer.grid import Column
+from dsgd_bench.report.answer.names import capitalize
+from dsgd_bench.report.answer.network import describe_network
 from dsgd_bench.report.tables.numbers import (
     format_number,
     format_percent,
@@ -36,21 +40,96 @@ def _list_rows(columns: Sequence[Column]) -> list[ConfigSummary]:
     return [row for row in rows if row.can_win] or rows
 
 
-def describe_training(columns: Sequence[Column]) -> str:
-    """Return the model, the data, the target, the tuning and the gradients' timing."""
+def describe_times(columns: Sequence[Column]) -> str:
+    """Return the caption of the table: its unit, its target, and the runs."""
+    rows = _list_rows(columns)
+    unit, _ = table.choose_unit(columns)
+    measures = []
+    if targets := sorted({row.trial.target for row in rows if row.trial.target}):
+        measures.append(f"to reach {join_names(targets, 'or')}")
+    if not all(row.trial.target for row in rows):
+        measures.append("per epoch")
+
+    verb = "simulated" if _is_simulated(rows) else "measured"
+    runs = format_range([str(len(row.compared.runs)) for row in rows])
+    evidence = f"{verb} once" if runs == "1" else f"medians of {runs} runs {verb}"
+    return (
+        f"{capitalize(table.UNIT_NAMES.get(unit, unit))} {' or '.join(measures)},"
+        f" {evidence} on {_describe_machine(rows)}"
+    )
+
+
+def _is_simulated(rows: Sequence[ConfigSummary]) -> bool:
+    return rows[0].group.first.fabric == "virtual"
+
+
+def _describe_machine(rows: Sequence[ConfigSummary]) -> str:
+    """Return the ranks, hosts and network of the largest size."""
+    largest = max(rows, key=lambda row: (row.trial.ranks, row.trial.nodes)).trial
+    text = pluralize(largest.ranks, "rank")
+    if largest.nodes == 1:
+        text += " of one host"
+    elif largest.nodes == largest.ranks:
+        text = pluralize(largest.nodes, "node")
+    elif largest.nodes:
+        text += f" of {largest.nodes} nodes"
+    if len({row.trial.ranks for row in rows}) > 1:
+        text = f"up to {text}"
+
+    if _is_simulated(rows):
+        network = describe_network([row.trial.factors for row in rows])
+        return f"{text} with {network}" if network else text
+    devices = {row.trial.factors.get("compute.device", "cpu") for row in rows}
+    if "cuda" in devices:
+        text += " with GPUs" if len(devices) == 1 else " with CPUs or GPUs"
+    carriers = {run.traffic.network for row in rows for run in row.group.runs}
+    if known := sorted(filter(None, carriers)):
+        text += f", over {join_names(known, 'or')}"
+    return text
+
+
+def describe_method(columns: Sequence[Column]) -> str:
+    """Return which part of the results is measured, and which is simulated."""
+    is_simulated = _is_simulated(_list_rows(columns))
+    results = [column.verdict.result for column in columns]
+    compared = [result for result in results if result.rival]
+    estimates = [x for x in compared if x.basis is Basis.SIMULATED_SEEDS]
+
+    if estimates:
+        seeds = format_range([str(result.seeds) for result in estimates])
+        speeds = "simulated speeds" if is_simulated else "speeds measured here"
+        subject = "One run can be lucky, so the results"
+        if any(x.basis is not Basis.SIMULATED_SEEDS and x.speedup for x in compared):
+            subject = "Unless they name their runs, the results"
+        text = (
+            f"{subject} combine the {speeds} with the samples needed in {seeds}"
+            " simulated seeds."
+        )
+    elif is_simulated:
+        text = "The training is real, but all times are simulated, not measured."
+    else:
+        text = "The results come from measured runs, without any simulation."
+    if any(result.interval for result in compared):
+        text += " Parentheses give 95 % intervals."
+    return text
+
+
+def describe_model(columns: Sequence[Column]) -> str:
+    """Return the model, the data, the timing of gradients, and any lack of tuning."""
     rows = _list_rows(columns)
     plain = [row for row in rows if labels.PARAMETERS_KEY not in row.trial.factors]
     problems = list(dict.fromkeys(map(_name_problem, plain or rows)))
-    subject = join_names(problems)
-    if len(problems) > MAX_PROBLEMS:
-        subject = f"{len(problems)} problems"
-    parts = [subject[0].upper() + subject[1:]]
-    if targets := sorted({row.trial.target for row in rows if row.trial.target}):
-        targets = [f"training {x}" if x.startswith("loss") else x for x in targets]
-        parts += [f"to {join_names(targets, 'or')}", *_describe_tuning(rows)]
-    sentences = [", ".join(parts) + ".", _describe_gradients(plain or rows)]
-    if not plain:
-        sentences.append(describe_padding(columns, names_gradients=False))
+    if len(problems) == 1:
+        subject = capitalize(problems[0])
+    elif len(problems) <= MAX_PROBLEMS:
+        subject = f"Each of {join_names(problems)}"
+    else:
+        subject = f"Each of {len(problems)} problems"
+    sentences = [
+        f"{subject} {_describe_gradients(plain or rows)}.",
+        _describe_padding(rows, is_partial=bool(plain)),
+        _describe_tuning(rows),
+    ]
     return " ".join(filter(None, sentences))
 
 
@@ -81,36 +160,41 @@ def _name_data(settings: Mapping[str, Any]) -> str:
     return "generated data" if data == "generated" else data
 
 
-def _describe_tuning(rows: Sequence[ConfigSummary]) -> list[str]:
-    tuned = {bool(row.group.tuning) for row in rows}
-    if any(tuned):
-        return ["tuned" if all(tuned) else "partly tuned"]
-    is_piloted = all(row.has_pilot_rate for row in rows)
-    parts = ["at the pilot's learning rates" if is_piloted else "untuned"]
+def _describe_tuning(rows: Sequence[ConfigSummary]) -> str:
+    """Return a sentence on learning rates that were not searched; else nothing."""
+    if not any(row.trial.target for row in rows):
+        return ""
+    if all(row.group.tuning for row in rows):
+        return ""
+    if any(row.group.tuning for row in rows):
+        return "The learning rates are only partly tuned."
+    if all(row.has_pilot_rate for row in rows):
+        text = "The learning rates come from a pilot"
+    else:
+        text = "The learning rates are untuned"
     epochs = [row.compared.median(lambda run: run.target.epochs) for row in rows]
     if any(epochs):
         passes = format_range([format_number(count) for count in epochs if count])
-        parts.append(f"after {passes} passes over the data")
-    return parts
+        text += f", and the target took {passes} passes over the data"
+    return f"{text}."
 
 
 def _describe_gradients(rows: Sequence[ConfigSummary]) -> str:
-    """Return whether the times of the gradients were measured or emulated."""
-    is_simulated = rows[0].group.first.fabric == "virtual"
+    """Return a verb phrase on whether gradient times are measured or emulated."""
     by_mode: dict[str, set[float]] = {}
     for row in rows:
         mode = row.trial.factors.get("compute.mode", "measured")
         by_mode.setdefault(mode, set()).add(row.trial.factors.get("compute.seconds", 0))
     clauses = []
     for mode, seconds in by_mode.items():
-        times = _format_times(seconds) if mode == "emulated" else "resampled times"
+        times = _format_times(seconds) if mode == "emulated" else "a resampled time"
         if mode == "measured":
-            clauses.append("their times are measured")
-        elif is_simulated:
-            clauses.append(f"take {times} of simulated time")
+            clauses.append("trains with measured gradient times")
+        elif _is_simulated(rows):
+            clauses.append(f"takes {times} per simulated gradient")
         else:
-            clauses.append(f"padded to {times} by sleep")
-    return f"Gradients are real, and {join_names(clauses, 'or')}."
+            clauses.append(f"sleeps to take {times} per gradient")
+    return join_names(clauses, "or")
 
 
 def _format_times(seconds: set[float]) -> str:
@@ -120,65 +204,44 @@ def _format_times(seconds: set[float]) -> str:
     return f"{' to '.join(ends)} {unit}"
 
 
-def describe_padding(columns: Sequence[Column], *, names_gradients: bool = True) -> str:
-    """Return the emulated size, its network, and whether CPUs limited the steps."""
-    runs = [row.group.first for row in _list_rows(columns)]
-    models = list(filter(None, map(find_emulated_model, runs)))
+def _list_emulated_models(rows: Sequence[ConfigSummary]) -> list[EmulatedModel]:
+    models = [find_emulated_model(row.group.first) for row in rows]
+    return [model for model in models if model]
+
+
+def _describe_padding(rows: Sequence[ConfigSummary], *, is_partial: bool) -> str:
+    """Return the imitated size and its network; `is_partial` if some rows lack it."""
+    models = _list_emulated_models(rows)
     if not models:
         return ""
     sizes = map(format_count, sorted({model.parameters for model in models}))
-    rates = {model.bandwidth for model in models}
-    hosts = max(model.hosts for model in models)
-    network = ""  # if it varies, the table names it
-    if not any(rates):
-        network = (
-            f" between {hosts} hosts" if hosts > 1 else " on one host, with no network"
-        )
-    elif len(rates) == 1:
-        network = f" at {format_si(rates.pop(), 'bit/s')}"
-        network += " in software" if models[0].is_throttled else ""
-    text = (
-        f"Large messages pad the model to {join_names(list(sizes), 'or')}"
-        f" parameters{network}."
-    )
+    imitation = f"imitates {join_names(list(sizes), 'or')} parameters"
     seconds = {model.gradient_seconds for model in models}
-    if names_gradients and all(seconds):
-        text += f" Gradients take {_format_times(seconds)}."
-    if shares := [x.arithmetic_fraction for x in models if x.has_notable_arithmetic]:
-        text += (
-            f" Host arithmetic (up to {format_percent(max(shares))} %) may change the"
-            " order."
-        )
-    return text
+    if is_partial and all(seconds):
+        imitation += f" and {_format_times(seconds)}"
 
-
-def describe_machine(columns: Sequence[Column]) -> str:
-    """Return the ranks, hosts and network of the largest size, and the repeats."""
-    rows = _list_rows(columns)
-    largest = max(rows, key=lambda row: (row.trial.ranks, row.trial.nodes))
-    run, nodes = largest.group.first, largest.trial.nodes
-    text = pluralize(run.trial.ranks, "rank")
-    if len({row.trial.ranks for row in rows}) > 1:
-        text = f"up to {text}"
-    devices = {row.trial.factors.get("compute.device", "cpu") for row in rows}
-    hosts = pluralize(nodes, "node") if nodes > 1 else "one host" if nodes else ""
-    if run.fabric == "virtual":
-        text = f"Simulated: {text} on {hosts}" if hosts else f"Simulated: {text}"
-        networks = {row.trial.factors.get(labels.NETWORK_NAME_KEY) for row in rows}
-        if len(networks) == 1 and all(networks):
-            text += f", with {networks.pop()}"
+    rates = {model.bandwidth for model in models}
+    is_throttled = all(model.is_throttled for model in models)
+    if is_throttled and len(rates) == 1:
+        place = f"With links throttled to {format_si(rates.pop(), 'bit/s')}"
+    elif is_throttled:
+        place = "With throttled links"
+    elif not any(rates) and max(model.hosts for model in models) <= 1:
+        place = "With large messages on one host, without a network"
+    elif is_partial:
+        place = "With large messages"
     else:
-        names = sorted("GPUs" if device == "cuda" else "CPUs" for device in devices)
-        processors = join_names(names)
-        if names == ["CPUs"] and nodes == 1 and run.origin.cores:
-            cores = run.origin.cores
-            processors = f"{cores:g} {'core' if cores == 1 else 'cores'}"
-        text += f" on {processors} of {hosts}" if hosts else f" on {processors}"
-        carriers = {x.traffic.network for row in rows for x in row.group.runs}
-        if known := sorted(filter(None, carriers)):
-            text += f", over {join_names(known, 'or')}"
-        elif nodes == 1 and run.provenance.get("transport") == "shared":
-            text += ", through shared memory"
-    runs = format_range([str(len(row.compared.runs)) for row in rows])
-    repeats = "One run each" if runs == "1" else f"Medians of {runs} runs"
-    return f"{text[0].upper()}{text[1:]}. {repeats}."
+        return f"It {imitation}."
+    return f"{place}, it {imitation}."
+
+
+def describe_host_arithmetic(columns: Sequence[Column]) -> str:
+    """Return the caveat that CPUs limited the steps of an imitated model, if any."""
+    models = _list_emulated_models(_list_rows(columns))
+    shares = [x.arithmetic_fraction for x in models if x.has_notable_arithmetic]
+    if not shares:
+        return ""
+    return (
+        f"With large messages, arithmetic on the host takes up to"
+        f" {format_percent(max(shares))} % of the time, which may change the order."
+    )

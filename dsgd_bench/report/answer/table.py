@@ -3,12 +3,12 @@
 import textwrap
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from math import inf
 
-from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
+from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
-from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
@@ -23,6 +23,9 @@ from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 NOT_RUN = "not run"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
+
+MAX_COLUMNS = 80
+"""Width of the answer, in any terminal that is at least as wide."""
 
 MAX_HEADING_LINES = 3
 
@@ -89,13 +92,14 @@ def format_time(value: float) -> str:
 
 def render_text(table: ReportTable, width: int) -> list[str]:
     """Return the lines of the table, in as many blocks of columns as `width` needs."""
+    if not table.has_units:  # only units are wrapped into headings
+        columns = [replace(x, name="", unit=x.name) for x in table.columns]
+        table = replace(table, columns=tuple(columns))
     indices = range(1, len(table.columns))
     if len({column.name for column in table.columns[1:]}) == 1:
         lines = _render_block(table, indices, width, 2)
         if max(map(len, lines)) <= width:
-            return ["", *lines]
-    if not _fits(table, indices, width):
-        table = _abbreviate(table)
+            return lines
     blocks: list[list[int]] = [[]]
     for group in _group_by_condition(table, indices):
         parts = [group] if _fits(table, group, width) else [[index] for index in group]
@@ -103,23 +107,15 @@ def render_text(table: ReportTable, width: int) -> list[str]:
             if blocks[-1] and not _fits(table, blocks[-1] + part, width):
                 blocks.append([])
             blocks[-1] += part
-    lines = []
-    for block in blocks:
+    lines = _render_block(table, blocks[0], width)
+    for block in blocks[1:]:
         lines += ["", *_render_block(table, block, width)]
     return lines
 
 
-def _abbreviate(table: ReportTable) -> ReportTable:
-    """Return the table with all-reduce's variants indented."""
-    cells, baseline = list(table.cells), name_kind(REFERENCE)
-    for index, (name, *times) in enumerate(cells[1:], 1):
-        if cells[0][0] != baseline or baseline not in name:
-            break
-        variant = " ".join(
-            name.replace(baseline, "").replace("without the", "w/o").split()
-        )
-        cells[index] = (f"  {variant}", *times)
-    return replace(table, cells=tuple(cells))
+def fits(table: ReportTable, width: int) -> bool:
+    """Return whether `render_text` needs only one block of columns."""
+    return "" not in render_text(table, width)
 
 
 def _fits(table: ReportTable, indices: Sequence[int], width: int) -> bool:
@@ -174,9 +170,10 @@ def _render_panel(
     longest_word = max(map(len, heading.split()), default=1)
     if indices[0] == 0:  # the table's title breaks only at a comma
         longest_word = len(heading.partition(", ")[0]) + heading.count(",")
-    span = max(len(body[0]), min(longest_word, max_width))
-    while len(textwrap.wrap(heading, span)) > heading_lines and span < max_width:
+    span = max(len(body[0]), min(longest_word, max_width), 1)
+    wrap = partial(textwrap.wrap, heading, break_on_hyphens=False)
+    while len(wrap(span)) > heading_lines and span < max_width:
         span += 1
-    headings = textwrap.wrap(heading, span)
+    headings = wrap(span)
     span = max(map(len, (body[0], *headings))) + len(GAP)
     return [line.ljust(span) for line in (*headings, *body)]

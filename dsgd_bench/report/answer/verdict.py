@@ -7,59 +7,36 @@ from typing import Any
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import Confirmation
-from dsgd_bench.analysis.decision.doubts import Doubt, NoWinner
+from dsgd_bench.analysis.decision.doubts import Doubt
 from dsgd_bench.analysis.decision.ranking import decide_conditions
-from dsgd_bench.analysis.decision.verdict import TO_TARGET, Certainty, Verdict
-from dsgd_bench.analysis.leader import Lead, paired_speedup
-from dsgd_bench.analysis.unlike_jobs import UNLIKE_JOBS, find_slower_jobs
-from dsgd_bench.analysis.winners import list_contenders, median_seconds, read_final_loss
-from dsgd_bench.report.answer.verdict_reason import explain_difference
+from dsgd_bench.analysis.decision.result import Basis, Outcome
+from dsgd_bench.analysis.decision.verdict import TO_TARGET, Verdict
+from dsgd_bench.analysis.winners import list_contenders, median_of_pair, median_seconds
+from dsgd_bench.report.answer import no_winner, result_lines
+from dsgd_bench.report.answer.names import list_names, name_side, name_subject
 from dsgd_bench.report.conditions import describe_configs, name_condition
-from dsgd_bench.report.tables.numbers import TIMES, format_number, format_range
+from dsgd_bench.report.tables.numbers import format_number
 from dsgd_bench.report.tables.results import PAIRED_NOTE, pairing_matters
-from dsgd_bench.report.warnings.jobs import describe_slower_hosts
 from dsgd_bench.report.warnings.short_runs import short_run_caveat
 
 NO_COMMUNICATION = "no-communication"
 """Kind of the warning that the control does about as well as the winner."""
 
-MAX_NAMES = 3
-"""Number of names that a sentence lists before it counts the rest."""
-
-NO_WINNER = ", so there is no winner"
 DO_NOT_RELY = "Do not rely on this"
-INITIAL_PHASE = "its warm-up or first period"
-
-
-NO_WINNER_CAUSES = {
-    NoWinner.UNSTABLE: "Every algorithm that reaches the target also diverges",
-    NoWinner.ONLY_CONTROL: "Only the control ran",
-    NoWinner.UNEXERCISED: f"Every algorithm was still in {INITIAL_PHASE}",
-    NoWinner.FAILED: "Every algorithm has failed trials",
-    NoWinner.UNREADABLE: "Every algorithm has unreadable trials",
-    NoWinner.UNLIKE_JOBS: UNLIKE_JOBS.capitalize(),
-    NoWinner.MET_AT_START: "The initial model already meets the target",
-    NoWinner.UNTIMED: "Every algorithm has failed or diverged runs",
-}
 
 
 def decide(*arguments: Any, **options: Any) -> list[Verdict]:
     """Return the verdicts of `decide_conditions`, with their sentences and doubts."""
     verdicts = []
-    for verdict in decide_conditions(*arguments, **options):
-        causes = verdict.doubt_causes
-        sentences = [_write_sentence(verdict)]
-        sentences += [f"{DO_NOT_RELY}: {_describe_doubt(doubt)}." for doubt in causes]
-        if cut := verdict.interrupted:
-            sentences.append(describe_interruption([cut]))
-        doubts = tuple(map(_word_doubt, causes))
-        verdicts.append(replace(verdict, sentence=" ".join(sentences), doubts=doubts))
+    for decided in decide_conditions(*arguments, **options):
+        verdict = replace(decided, doubts=tuple(map(_word_doubt, decided.doubt_causes)))
+        verdicts.append(replace(verdict, sentence=_write_sentence(verdict)))
     return verdicts
 
 
 def describe_interruption(confirmations: Sequence[Confirmation]) -> str:
     """Return the advice on confirmations that lack some of their trials."""
-    names = _list_names([*dict.fromkeys(x.leader.name for x in confirmations)])
+    names = list_names([*dict.fromkeys(x.leader.name for x in confirmations)])
     return (
         f"The confirmation of {names} is incomplete. Unless its job is queued or"
         " running, run again with --confirm"
@@ -83,7 +60,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
         return ""
     first, control = affected[0]
     places = [name_condition(config) for _, config in affected]
-    where = f" ({_list_names(places, '; ')})" if len(affected) < len(verdicts) else ""
+    where = f" ({list_names(places, '; ')})" if len(affected) < len(verdicts) else ""
     example = f" ({places[0]})" if len(affected) > 1 else ""
     scope = "there " if len(affected) < len(largest) else ""
     others = "no other algorithm does"
@@ -166,161 +143,62 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
 
 
 def _write_sentence(verdict: Verdict) -> str:
-    winner = verdict.winner
-    if winner is None:
-        return no_winner_reason(verdict)
-    if verdict.certainty is Certainty.UNOPPOSED:
-        predicate = "reaches the target in" if _has_target(winner) else "takes"
-        unit = "" if _has_target(winner) else " per epoch"
-        return (
-            f"{winner.algorithm} {predicate} {_describe_time(winner)}{unit}, with no"
-            f" other algorithm to compare{_describe_unexercised(verdict.configs)}."
-        )
-    sentence, reason = _describe_lead(winner, verdict.tied), ""
-    if verdict.lead:
-        rival, runner_up = verdict.lead.over, verdict.behind[0]
-        is_sole_margin = len(verdict.leaders) > 1 or rival is runner_up
-        shown = [rival] if is_sole_margin else [runner_up, rival]
-        sentence += f", {_describe_margins(winner, shown, verdict.lead)}"
-        reason = explain_difference(winner, rival)
-    sentence += f" ({_describe_evidence(verdict)}){f'; {reason}' if reason else ''}"
-    if verdict.closeness:
-        names = _list_names([config.algorithm for config in verdict.close])
-        sentence += f"; not decided against {names}, {verdict.closeness.value}"
-    return f"{sentence}{_describe_unexercised(verdict.configs)}."
+    """Return the answer's result with the times, for a reader without its table."""
+    result = verdict.result
+    if verdict.winner is None:
+        sentences = [no_winner.describe_no_winner(verdict)]
+    elif result.outcome is Outcome.UNRELIABLE:  # the doubts follow, with details
+        sentences = ["There is no result.", _describe_times(verdict, verdict.winner)]
+    else:
+        sentences = [result_lines.describe_result(verdict)]
+        if result.basis is Basis.SIMULATED_SEEDS:
+            sentences.append(
+                f"The samples are those of {result.seeds} simulated seeds."
+            )
+        sentences.append(_describe_times(verdict, verdict.winner))
+    if verdict.winner:
+        sentences.append(no_winner.describe_unexercised(verdict.configs))
+
+    if result.basis is not Basis.SIMULATED_SEEDS:  # an estimate allows for its doubts
+        for doubt in verdict.doubt_causes:
+            sentences.append(f"{DO_NOT_RELY}: {_describe_doubt(doubt)}.")
+    if verdict.interrupted:
+        sentences.append(describe_interruption([verdict.interrupted]))
+    return " ".join(filter(None, sentences))
 
 
-def _describe_unexercised(configs: Sequence[ConfigSummary]) -> str:
-    """Return a clause that names the algorithms whose mechanism never acted."""
-    phases = [(c.algorithm, phase) for c in configs if (phase := c.unfinished_phase)]
-    if len(phases) > 1:
-        names = _list_names([name for name, _ in phases])
-        return f"; {names} are not ranked, because each was still in {INITIAL_PHASE}"
-    return "".join(
-        f"; {name} is not ranked, because it was still in {phase.name}"
-        for name, phase in phases
-    )
+def _describe_times(verdict: Verdict, winner: ConfigSummary) -> str:
+    """Return the median times of the compared rows, or of the only row."""
+    result, sides = verdict.result, result_lines.order_sides(verdict.result)
+    times = [(winner, median_seconds(winner))]
+    if sides:
+        seconds, slower_seconds = median_of_pair(sides.faster, sides.slower)
+        times = [(sides.faster, seconds), (sides.slower, slower_seconds)]
+    times = [(config, seconds) for config, seconds in times if seconds < inf]
+    if not times:
+        return ""
+
+    first, seconds = times[0]
+    subject = name_subject(first, result)
+    if result.basis is Basis.SIMULATED_SEEDS:
+        subject = f"In its own runs, {name_side(first, result)}"
+    measure = "to reach the target" if first.trial.target else "per epoch"
+    text = f"{subject} took {format_number(seconds)} s {measure}{_count_misses(first)}"
+    for other, seconds in times[1:]:
+        text += f", and {name_side(other, result)} {format_number(seconds)} s"
+        text += _count_misses(other)
+    return f"{text}."
 
 
-def no_winner_reason(verdict: Verdict, *, for_readers: bool = False) -> str:
-    """Return the sentence of a condition that has no winner."""
-    contenders, ending = list_contenders(verdict.configs), ""
-    if verdict.no_winner not in NO_WINNER_CAUSES:
-        name = contenders[0].name if for_readers else contenders[0].algorithm
-        return _describe_miss(verdict.configs, name)
-    if verdict.no_winner is NoWinner.UNLIKE_JOBS:
-        runs = [run for config in contenders for run in config.group.runs]
-        ending = f": {describe_slower_hosts(find_slower_jobs(runs))}"
-    elif verdict.no_winner is NoWinner.MET_AT_START:
-        ending = "; set a tighter target"
-    return f"{NO_WINNER_CAUSES[verdict.no_winner]}{NO_WINNER}{ending}."
-
-
-def _describe_miss(configs: Sequence[ConfigSummary], best_name: str) -> str:
-    """Return the sentence for a condition in which no contender has a finite median."""
-    contenders = list_contenders(configs)
-    best = contenders[0]
-    subject = "No algorithm"
-    if any(config.unfinished_phase and config.group.reached for config in configs):
-        subject = f"No algorithm past {INITIAL_PHASE}"
-    if not all(config.has_result for config in contenders):
-        subject += " without failed trials"
-    if any(config.is_control and config.group.reached for config in configs):
-        subject = f"Apart from the control, {subject.lower()}"
-    if len(configs) == 1 and not best.group.reached:
-        return f"Only {best_name} ran, and it misses the target{NO_WINNER}."
-    if reached := best.group.reached:
-        return (
-            f"{subject} reaches the target in most runs{NO_WINNER};"
-            f" {best_name} does in {reached} of {len(best.group.runs)}."
-        )
-    loss = read_final_loss(best)
-    closest = f"; {best_name} ends with the lowest loss, {format_number(loss)}"
-    return (
-        f"{subject} reaches the target{NO_WINNER}"
-        f"{closest if loss < inf and len(contenders) > 1 else ''}."
-    )
-
-
-def _describe_lead(winner: ConfigSummary, tied: Sequence[ConfigSummary]) -> str:
-    """Return the main clause: the winner, or the tied leaders, and the time."""
-    names = _list_names([config.algorithm for config in (winner, *tied)])
-    if _has_target(winner):
-        verb = (
-            "tie as the fastest to the target" if tied else "reaches the target first"
-        )
-        return f"{names} {verb}, in {_describe_time(winner)}"
-    verb = "tie as the fastest" if tied else "is fastest"
-    return f"{names} {verb} per epoch, at {_describe_time(winner)}"
-
-
-def _describe_time(config: ConfigSummary) -> str:
-    """Return a median time with its unit, and the number of runs that missed."""
-    runs = len(config.compared.runs)
-    missed = runs - config.compared.reached if _has_target(config) else 0
-    suffix = f" ({missed} of its {runs} runs missed)" if missed else ""
-    return f"{format_number(median_seconds(config))} s{suffix}"
-
-
-def _describe_margins(
-    winner: ConfigSummary, others: Sequence[ConfigSummary], lead: Lead
-) -> str:
-    """Return the winner's speedup over each of `others`, or their misses."""
-    speedups = [
-        f"{_describe_speedup(winner, config, lead)} than {config.algorithm}"
-        for config in others
-        if median_seconds(config) < inf
-    ]
-    misses = [
-        f"{config.algorithm} {_describe_failure(config)}"
-        for config in others
-        if median_seconds(config) == inf
-    ]
-    clauses = [" and ".join(speedups), f"while {' and '.join(misses)}" * bool(misses)]
-    return ", ".join(filter(None, clauses))
-
-
-def _describe_speedup(winner: ConfigSummary, other: ConfigSummary, lead: Lead) -> str:
-    """Return "1.50 x faster"."""
-    stated = lead.speedup if other is lead.over else None
-    ratio = stated or paired_speedup(winner, other)
-    if format_number(ratio) == "1.00":
-        return "under 1 % faster"
-    return f"{format_number(ratio)} {TIMES} faster"
-
-
-def _describe_failure(config: ConfigSummary) -> str:
-    """Return a verb phrase explaining why a configuration has no finite time."""
-    group, runs = config.compared, len(config.compared.runs)
-    if group.statuses["diverged"] == runs:
-        return "diverges"
-    if not _has_target(config):
-        return "has failed runs"
-    count = f" in {runs - group.reached} of {runs} runs" if group.reached else ""
-    return f"misses it{count or ' within the budget'}"
-
-
-def _describe_evidence(verdict: Verdict) -> str:
-    """Return the number of runs, and which leads are significant."""
-    ranked = [*verdict.leaders, *verdict.behind]
-    runs = format_range([str(len(config.group.runs)) for config in ranked])
-    if runs == "1":
-        return "one run each, so significance is untested"
-    if not verdict.behind:
-        return f"{runs} runs each"
-    if not verdict.undecided:
-        return f"statistically significant, {runs} runs each"
-    if len(verdict.undecided) == len(verdict.behind):
-        return f"inconclusive with {runs} runs each"
-    names = _list_names([config.algorithm for config in verdict.undecided])
-    return (
-        f"inconclusive against {names}, otherwise statistically significant,"
-        f" {runs} runs each"
-    )
+def _count_misses(config: ConfigSummary) -> str:
+    runs, reached = len(config.compared.runs), config.compared.reached
+    if not config.trial.target or reached == runs:
+        return ""
+    return f" ({runs - reached} of its {runs} runs missed)"
 
 
 def _word_doubt(doubt: Doubt) -> str:
-    return doubt.kind.value.format(_list_names(doubt.names))
+    return doubt.kind.value.format(list_names(doubt.names))
 
 
 def _describe_doubt(doubt: Doubt) -> str:
@@ -333,20 +211,7 @@ def _describe_doubt(doubt: Doubt) -> str:
     )
 
 
-def _has_target(config: ConfigSummary) -> bool:
-    return bool(config.trial.target)
-
-
 def _learning_rates(configs: Sequence[ConfigSummary]) -> set[object]:
     return {
         config.trial.factors.get("optimizer.lr") for config in list_contenders(configs)
     }
-
-
-def _list_names(names: Sequence[str], separator: str = ", ") -> str:
-    """Return "a, b and c", or "a, b and 5 more"; names with commas are quoted."""
-    if separator == ", " and len(names) > 1:
-        names = [f'"{name}"' if "," in name else name for name in names]
-    if len(names) > MAX_NAMES:
-        names = [*names[: MAX_NAMES - 1], f"{len(names) - MAX_NAMES + 1} more"]
-    return " and ".join(filter(None, (separator.join(names[:-1]), *names[-1:])))

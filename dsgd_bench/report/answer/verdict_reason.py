@@ -36,15 +36,40 @@ class Cause(NamedTuple):
 
     template: str
     amount: str = ""
+    is_waiting: bool = False
 
     def __str__(self) -> str:
         return self.template.format(self.amount)
 
 
-def explain_difference(winner: ConfigSummary, loser: ConfigSummary) -> str:
-    """Return the main reason why `loser` is slower; ``""`` if none stands out."""
-    cause = None if loser.group.statuses["diverged"] else find_cause(winner, loser)
-    return f"{loser.algorithm} {cause}" if cause else ""
+def for_answer(cause: Cause, loser: ConfigSummary) -> Cause:
+    """Return a cause without symbols, and with the reason why balancing has failed."""
+    template = cause.template.replace(TIMES, "times")
+    if cause.is_waiting and _cannot_balance(loser):
+        template += ", since that still gets one sample per step"
+    return cause._replace(template=template)
+
+
+def _cannot_balance(config: ConfigSummary) -> bool:
+    """Return whether a straggler's single sample outlasts the batch of other ranks."""
+    trial = config.trial
+    if not (trial.facts and trial.facts.balances and trial.slow_factor):
+        return False
+    if any(map(trial.settings.get, trial.facts.variant_names)):
+        return False
+    return bool(trial.slow_factor > trial.factors["problem.batch"] * trial.accumulation)
+
+
+def describe_failure(config: ConfigSummary) -> str:
+    """Return a verb phrase that says why a configuration has no time."""
+    group, runs = config.compared, len(config.compared.runs)
+    if group.statuses["diverged"] == runs:
+        return "diverged"
+    if not config.trial.target:
+        return "has failed runs"
+    if group.reached:
+        return f"missed the target in {runs - group.reached} of {runs} runs"
+    return "missed the target"
 
 
 def find_cause(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
@@ -116,7 +141,7 @@ def find_costliest_category(
         if idle > loser.group.shares["waiting"] / 2:  # a dropped rank only waits
             return Cause("left {} % of its ranks idle", format_percent(idle))
         awaited = _describe_awaited_ranks(loser)
-        return Cause(f"waited {{}} % of the time for {awaited}", share)
+        return Cause(f"waited {{}} % of the time for {awaited}", share, is_waiting=True)
     is_gradient = category in ("compute", "injected")
     if is_gradient and trial.servers > winner.group.first.trial.servers:
         serving = format_percent(trial.servers / trial.participants)

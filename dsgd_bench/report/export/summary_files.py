@@ -21,7 +21,7 @@ from dsgd_bench.config import former_settings
 from dsgd_bench.io.escape import markdown as safe
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report import former_names
-from dsgd_bench.report.answer import verdict
+from dsgd_bench.report.answer import crossover, verdict
 from dsgd_bench.report.answer.overview import Note
 from dsgd_bench.report.export import records
 from dsgd_bench.report.export.metrics import (
@@ -35,6 +35,7 @@ from dsgd_bench.report.export.metrics import (
     RUN_METRICS,
     THROUGHPUT,
 )
+from dsgd_bench.report.export.omitted_forms import describe_omitted
 from dsgd_bench.report.standard.faults import build_record
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -47,7 +48,7 @@ from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.trace.variables import RENAMED_VARIABLES
 
-JSON_SCHEMA_VERSION = 10
+JSON_SCHEMA_VERSION = 11
 """From version 2 on, a configuration names the crossing by which it is compared.
 Version 3 adds the standard benchmark's figures, whose `winners` no longer go by
 throughput, and its roll-back lets spares fail. In version 4 they go by the best
@@ -55,7 +56,9 @@ accumulation, and the benchmark's `shares` omit the steps that its throughput om
 Version 5 adds `diagnoses`. From 7 on, `winners` and `warnings` omit `left_out`.
 From 8 on, losses and times to target may be those of a running average.
 From 9 on, the points of every study have `condition`, `row`, `form` and `standing`.
-From 10 on, `winners` have the `result` that the answer states."""
+From 10 on, `winners` have the `result` that the answer states.
+From 11 on, their `sentence` states that result, and studies have `scans` and
+`omitted`."""
 JSON_VERDICTS = {
     INCONCLUSIVE: "cannot be told with so few runs",
     NOT_CHECKED: "cannot be decided here",
@@ -107,14 +110,17 @@ def _markdown_opening(study: StudyReport) -> list[str]:
     overview = study.overview
     parts = [f"## {safe(study.heading)}", safe(study.control_warning)]
     if overview.lead:
-        lead = f"**{safe(overview.lead)}**"
         tables = list(map(renderers.render_markdown, overview.answer_tables))
+        if overview.has_grid:
+            results, times = tables
+            caption, footnote = safe(f"{overview.caption}:"), safe(overview.footnote)
+            tables = [caption, times, footnote, safe(overview.method), results]
         full_table = overview.full_table
         parts = [
             f"## {safe(study.name)}",
-            *map(_markdown_note, overview.setup),
-            *(tables if overview.has_grid else [lead, *tables]),
-            *map(_markdown_note, overview.notes),
+            f"**{safe(overview.lead)}**",
+            *tables,
+            *map(_markdown_note, (*overview.setup, *overview.notes)),
             renderers.render_markdown(full_table) if full_table else "",
             safe(study.heading),
             safe(study.control_warning) if overview.has_grid else "",
@@ -167,9 +173,11 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
                 "name": study.name,
                 "heading": study.heading,
                 "winners": [item.record() for item in study.selected.verdicts],
+                "scans": _scans_json(study.selected),
                 "points": [_config_json(study, each) for each in study.configs],
                 "warnings": [asdict(warning) for warning in study.selected.warnings],
                 "left_out": sorted(study.left_out_ids),
+                "omitted": describe_omitted(study.selected.omitted_forms),
                 "diagnoses": [build_record(*x) for x in study.diagnoses.items()],
                 "expectations": [_expectation_json(result) for result in study.answers],
                 "verification": [asdict(trial) for trial in study.verified],
@@ -182,6 +190,12 @@ def to_json(studies: Sequence[StudyReport], command: str) -> str:
         json.dumps(_replace_non_finite(content), indent=1, default=str, allow_nan=False)
         + "\n"
     )
+
+
+def _scans_json(study: StudyReport) -> list[dict[str, object]]:
+    if not study.overview.has_grid:
+        return []
+    return [scan.record() for scan in crossover.find_scans(study.columns)]
 
 
 def _replace_non_finite(value: Any) -> Any:

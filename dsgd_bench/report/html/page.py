@@ -86,7 +86,7 @@ def render(
 def render_summary(studies: Sequence[StudyReport]) -> str:
     """Return the verdicts, tables of results and warnings, for a notebook."""
     return renderers.html_template("summary.html.jinja").render(
-        studies=[study.for_readers for study in studies],
+        studies=[x.for_readers for x in sorted(studies, key=lambda x: x.is_earlier)],
         html=renderers.render_html,
         warning_texts=_warning_texts,
         lead_figures=defaultdict(list),

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.size_sweeps import find_size_sweeps
-from dsgd_bench.report.answer.verdict import INITIAL_PHASE
+from dsgd_bench.report.answer.no_winner import INITIAL_PHASE
 from dsgd_bench.report.conditions import format_nodes, format_ranks
 from dsgd_bench.report.tables.numbers import MISSING, format_number, format_percent
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection

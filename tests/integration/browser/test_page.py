@@ -10,6 +10,7 @@ import pytest
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.report.figures.key import rank_timeline
 from dsgd_bench.report.html import page
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import format_number
@@ -303,7 +304,7 @@ def test_the_page_opens_with_the_winner_and_a_readable_figure(visit, width):
     assert all(name and time for name, time in leaders)
     assert tops == sorted(tops)
     assert tops[0] < 200
-    assert "split by cause" in caption
+    assert caption == rank_timeline.CAPTION
     assert 9 * scale >= 11, "height in pixels of the figure's 9-point labels"
 
 
@@ -351,7 +352,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
     ]
     assert all(text for text, _ in winners)
     assert bool(study.control_warning) == bool(target)
-    assert first == (study.control_warning or study.name)
+    assert first == (study.control_warning or study.overview.lead)
     for (name, time), verdict in zip(leaders, study.verdicts, strict=True):
         assert name == verdict.winner.algorithm
         assert time.startswith(format_number(verdict.seconds))

@@ -147,6 +147,7 @@ OTHER_FORMATS = {
         8: ("summary-8", "results/corrected/summary.json"),
         9: ("summary-9", "results/named/summary.json"),
         10: ("summary-10", "results/named/summary.json"),
+        11: ("summary-11", "summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

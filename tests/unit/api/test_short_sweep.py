@@ -145,17 +145,15 @@ def test_every_condition_has_its_released_estimate(sweep):
 @pytest.mark.parametrize(
     "words",
     [
-        "2,410 parameters) on digits, to training loss \N{LESS-THAN OR EQUAL TO} 1.8",
-        "4 ms of simulated time",
-        "4 ranks on 4 nodes",
-        "random delays DASGD wins DASGD 1.36 (",
-        "plain all-reduce 0.177 0.0821 not run",
-        "0.0571 (1) 0.0821 0.113 AD-PSGD 0.0747 0.0920 0.148 (3)",
-        "DASGD 0.0600 0.0768 0.157",
-        "SGP 0.192 0.0948 0.113",
-        "DASGD has 1.44 times the throughput, for 1.06 times the samples",
-        "2.56M parameters at 10 Gbit/s",
-        "(1) Told which rank is slow.",
+        "to reach loss \N{LESS-THAN OR EQUAL TO} 1.8, simulated once on 4 nodes",
+        "(2,410 parameters) on digits takes 4 ms per simulated gradient",
+        "With random delays, DASGD is about 1.4 times as fast as all-reduce.",
+        "random delays DASGD is 1.36 (",
+        "slower 0.177 0.0571 0.0747 0.0600 0.192 0.192",
+        "random delays 0.0821 0.0821 0.0920 0.0768 0.0820 0.0948",
+        "large messages not run 0.113 0.148* 0.157 0.144 0.113",
+        "it imitates 2.56M parameters",
+        "All-reduce was told the slow rank",
     ],
 )
 def test_the_answer_states_these_results(sweep, words):

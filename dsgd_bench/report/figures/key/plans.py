@@ -70,19 +70,10 @@ def list_paths(study: StudyReport, folder: Path) -> list[Path]:
 
 
 def _plan_opening(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
-    """Yield the split of the times, and the time line of the ranks."""
+    """Yield the time line of the ranks, and the split of the times."""
     stem = file_stem(study.name)
     if not (panels := time_split.list_panels(study.columns)):
         return
-    yield FigurePlan(
-        time_split.NAME,
-        folder / f"{stem}-{time_split.NAME}.png",
-        partial(time_split.draw, panels),
-        partial(time_split.records, panels),
-        time_split.CAPTION,
-        draw_for_phone=partial(time_split.draw, panels, per_row=1),
-        leads_study=study.name,
-    )
     if timeline := rank_timeline.choose_timeline(study.columns, study.traces):
         yield FigurePlan(
             rank_timeline.NAME,
@@ -95,6 +86,15 @@ def _plan_opening(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
             ),
             leads_study=study.name,
         )
+    yield FigurePlan(
+        time_split.NAME,
+        folder / f"{stem}-{time_split.NAME}.png",
+        partial(time_split.draw, panels),
+        partial(time_split.records, panels),
+        time_split.CAPTION,
+        draw_for_phone=partial(time_split.draw, panels, per_row=1),
+        leads_study=study.name,
+    )
 
 
 def _plan_overview(

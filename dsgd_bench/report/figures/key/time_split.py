@@ -17,6 +17,7 @@ from dsgd_bench.analysis.metrics.run_record import SPANS, span_fractions
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, result_lines, table
 from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
+from dsgd_bench.report.answer.names import name_baseline
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import add_legend
@@ -74,7 +75,7 @@ def list_panels(columns: Sequence[Column]) -> list[Panel]:
     shown = main_table.select_columns(columns)
     rows = main_table.select_rows(shown)
     rows = {x: own for x, own in rows.items() if not x.startswith(main_table.PLAIN)}
-    baseline_name, panels = result_lines.name_baseline(shown), []
+    baseline_name, panels = name_baseline(shown), []
     for index, column in enumerate(shown):
         result, bars = column.verdict.result, []
         for name, configs in rows.items():
@@ -207,7 +208,7 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
     axes.add_collection(PolyCollection(boxes, facecolors=colors, linewidths=0))
     if line:
         axes.axvline(line, color=style.TEXT_COLOR, linewidth=0.8)
-    basis = result_lines.word_basis(result) if result.seeds else ""
+    basis = f"{result.seeds} {result.basis.value}" if result.seeds > 1 else ""
     if result.basis is Basis.NEW_SEEDS:
         basis = "all seeds"
     label = f"{table.UNIT_NAMES.get(unit, unit)} to target"
@@ -222,12 +223,7 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
     """Write the condition above its result."""
     size, result = pluralize(column.size, column.unit), column.verdict.result
     place = ", ".join(filter(None, (column.phrase, size if has_sizes else ""))) or size
-    text = result_lines.word_outcome(result)
-    if result.speedup and result.rival:
-        ratio = result_lines.format_speedup(result).partition(" (")[0]
-        subject = f"{result.rival.name}'s "
-        text += f"\n{subject}speedup: {ratio}"
-    text = "\n".join(textwrap.fill(x, TITLE_CHARACTERS) for x in text.split("\n"))
+    text = textwrap.fill(result_lines.summarize_result(result), TITLE_CHARACTERS)
     axes.annotate(
         text,
         (0, 1),

@@ -41,6 +41,22 @@ def note(overview, label):
     )
 
 
+def result_of(overview):
+    """Return the text of the only condition's result."""
+    ((_, text),) = overview.answer_tables[0].cells
+    return text
+
+
+def list_times(overview):
+    """Return the cells of the main table, by algorithm."""
+    table = overview.answer_tables[1]
+    return {
+        column.name: [row[index] for row in table.cells]
+        for index, column in enumerate(table.columns)
+        if index
+    }
+
+
 def list_lines(overview):
     return [" | ".join(cells) for cells in overview.answer_tables[0].cells]
 
@@ -65,23 +81,31 @@ def sweep():
     )
 
 
-def test_the_answer_says_what_ran_and_then_has_the_largest_size(sweep):
-    lines = [" ".join(x.split()) for x in format_answer(sweep, 80)]
-    assert [line.split()[0] for line in lines[:2]] == ["Trained", "Machine"]
-    assert "8 ranks on CPUs of 8 nodes. One run each." in lines[1]
-    assert lines[2:13] == [
-        "speedup over fastest",
-        "one run result best rival all-reduce",
-        "no slowdown all-reduce ahead DASGD 0.83, needs 6 repeats",
-        f"one rank 10{TIMES} slower DASGD ahead DASGD 2.00, needs --confirm",
-        "",
-        "no one rank",
-        f"seconds to target slowdown 10{TIMES} slower",
-        "all-reduce 3.50 35.0",
-        "bucketed all-reduce not run 10.0",
-        "DASGD 4.20 5.00",
-        "",
+def test_the_finding_precedes_the_times_and_the_results_of_the_largest_size(sweep):
+    finding, times, results, model = "\n".join(format_answer(sweep, 80)).split("\n\n")[
+        :4
     ]
+    assert " ".join(finding.split()) == (
+        "All-reduce was ahead with no slowdown, which may be luck."
+        f" DASGD was ahead with one rank 10{TIMES} slower, which may be luck."
+    )
+    assert [" ".join(line.split()) for line in times.splitlines()] == [
+        "Seconds to reach loss \N{LESS-THAN OR EQUAL TO} 0.5,"
+        " measured once on 8 nodes:",
+        "bucketed",
+        "all-reduce all-reduce DASGD",
+        "no slowdown 3.50 not run 4.20",
+        f"one rank 10{TIMES} slower 35.0 10.0 5.00",
+    ]
+    assert " ".join(results.split()) == (
+        "The results come from measured runs, without any simulation."
+        " no slowdown In one run, all-reduce was 1.20 times as fast as DASGD, which"
+        " needs 20 % more samples. To decide, use --confirm."
+        f" one rank 10{TIMES} slower In one run, DASGD was 2.00 times as fast as"
+        " bucketed all-reduce, which waited 75 % of the time for rank 0."
+        " To decide, use --confirm."
+    )
+    assert "untuned, and the target took 1.00 to 1.20 passes" in " ".join(model.split())
 
 
 def test_the_full_table_has_all_sizes_and_conditions(sweep):
@@ -99,26 +123,26 @@ def test_the_full_table_has_all_sizes_and_conditions(sweep):
     )
 
 
-def test_the_short_notes_give_one_cause_and_the_next_step(sweep):
+def test_the_short_notes_give_the_scaling_and_the_next_step(sweep):
     labels = [note.label for note in sweep.notes[: sweep.brief_notes]]
-    assert labels == ["Why", "Scaling", "Next", "Scan"]
-    assert "all-reduce waited 75 % of the time for rank 0" in note(sweep, "Why")
-    assert "untuned, after 1.00 to 1.20 passes over the data" in note(sweep, "Trained")
-    assert "From 2 to 8 nodes, all-reduce gained 3.0" in note(sweep, "Scaling")
+    assert labels == ["Scaling", "Next"]
+    assert "From 2 to 8 nodes, all-reduce sped up 3.0" in note(sweep, "Scaling")
     assert "--tune" in note(sweep, "Next")
 
 
 @pytest.mark.parametrize(
-    ("runs", "line"),
+    ("runs", "ratio", "certainty"),
     [
-        (3, "SGP ahead | SGP | 2.00, needs --confirm"),
-        (12, "SGP wins | SGP | 2.00 (2.00 to 2.00)"),
+        (3, "2.00", "To decide, use --confirm."),
+        (12, "2.00 (2.00 to 2.00)", "This is significant."),
     ],
 )
-def test_certainty_needs_repeats(runs, line):
+def test_certainty_needs_repeats(runs, ratio, certainty):
     times = [1.0 + run / 100 for run in range(runs)]
     slower = make_runs("allreduce", *(2 * time for time in times))
-    assert list_lines(answer(make_runs("sgp", *times), slower)) == [f"4 ranks | {line}"]
+    text = result_of(answer(make_runs("sgp", *times), slower))
+    assert text.startswith(f"In {runs} runs, SGP was {ratio} times as fast as all-")
+    assert text.endswith(certainty)
 
 
 def test_rows_without_a_time_stay_and_say_why():
@@ -135,13 +159,14 @@ def test_rows_without_a_time_stay_and_say_why():
         "SGP": "diverged",
         "DASGD": "failed",
     }
-    assert list_lines(overview) == ["4 ranks | unreliable | AD-PSGD | > 50.0"]
+    assert result_of(overview).startswith("No result, because ")
     assert "measure.target.loss=0.6" in note(overview, "Next")
 
 
 def test_no_winner_is_named_if_all_miss():
     overview = answer(make_runs("allreduce", "missed"), make_runs("sgp", "missed"))
-    assert overview.lead.startswith("On 4 ranks: no algorithm reaches the target")
+    assert overview.lead == "There is no result."
+    assert result_of(overview).startswith("No algorithm reaches the target")
 
 
 @pytest.mark.parametrize("width", [40, 80, 200])
@@ -159,7 +184,7 @@ def test_many_columns_and_long_names_fit_and_lose_no_time(width):
     )
     assert max(map(len, text.splitlines())) <= min(width, 80)
     assert name in " ".join(text.split())
-    times = text.split("\nWhy")[0].split("\nScaling")[0].split()
+    times = text.split("\nThe results come")[0].split()
     assert all(times.count(f"{100 * f + n:.0f}") == 1 for n, f in cells)
 
 
@@ -188,11 +213,12 @@ def test_a_flat_sweep_at_one_rate_names_the_reference_batch(time, settings, is_f
 
 def test_the_speedup_uses_only_the_seeds_of_both():
     runs = make_runs("sgp", 1.0, 2.0, 2.0), make_runs("allreduce-balanced", 4.0)
-    assert "in one run, SGP is 4.00 times as fast as the best" in answer(*runs).lead
+    assert result_of(answer(*runs)).startswith("In one run, SGP was 4.00 times as fast")
 
 
 @pytest.mark.parametrize(
-    ("seconds", "option"), [(0.5, "--confirm"), (2.0, "--estimate")]
+    ("seconds", "option"),
+    [(0.5, "--confirm"), (2.0, "--confirm"), (1.05, "--estimate")],
 )
 def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
     rows = make_runs("sgp", seconds), make_runs("allreduce", 1.0)
@@ -219,7 +245,8 @@ def test_the_table_has_only_the_seeds_that_all_rows_share():
         "SGP": "1.00",
         "DASGD": "1.50",
     }
-    assert "SGP wins; in 6 new seeds, SGP is 1.33 " in overview.lead
+    assert result_of(overview).startswith("On 6 new seeds, SGP was 1.33 ")
+    assert overview.lead == "SGP is about 1.3 times as fast as all-reduce."
 
 
 def test_a_confirmed_lead_is_still_stated_after_a_faster_row_is_added():
@@ -257,15 +284,14 @@ def test_without_all_reduce_the_advised_repeats_are_the_fewest_that_decide(count
 
 def test_long_times_are_in_the_unit_of_the_heading():
     overview = answer(make_runs("allreduce", 21600.0), make_runs("sgp", 10800.0))
-    _, table = overview.answer_tables
-    assert table.columns[0].unit == "hours to target"
-    assert dict(table.cells[:2]) == {"all-reduce": "6.00", "SGP": "3.00"}
+    assert overview.caption.startswith("Hours to reach")
+    assert list_times(overview) == {"all-reduce": ["6.00"], "SGP": ["3.00"]}
 
 
 @pytest.mark.parametrize("kind", ["odsgd-colocated", "localsgd", "ssgd"])
 def test_another_algorithm_is_never_the_best_all_reduce(kind):
     runs = make_runs("dasgd", 1.0), make_runs(kind, 2.0), make_runs("allreduce", 4.0)
-    assert "4.00 times as fast as the best all-reduce" in answer(*runs).lead
+    assert "4.00 times as fast as all-reduce" in result_of(answer(*runs))
 
 
 @pytest.mark.parametrize("outcome", ["crashed", "diverged", "absent"])
@@ -273,12 +299,10 @@ def test_no_lead_is_claimed_while_an_all_reduce_lacks_a_time(outcome):
     rival, absent = make_runs("allreduce-balanced", outcome), []
     if outcome == "absent":
         absent.append(rival.pop().trial)
-    lead = answer(
-        make_runs("sgp", 1.0), make_runs("allreduce", 6.0), rival, absent=absent
-    ).lead
-    assert "fast" not in lead
-    assert "unreliable" in lead
-    assert "balanced all-reduce" in lead.partition("do not rely")[2]
+    rows = make_runs("sgp", 1.0), make_runs("allreduce", 6.0), rival
+    overview = answer(*rows, absent=absent)
+    assert "fast" not in overview.lead + result_of(overview)
+    assert "balanced all-reduce" in result_of(overview).partition("No result, bec")[2]
 
 
 def test_an_absent_trial_puts_only_its_own_condition_in_doubt():
@@ -296,11 +320,24 @@ def test_a_doubt_takes_the_result_of_only_its_condition():
     calm = make_runs("sgp", 1.0), [replace(run, times=times)]
     slowed = make_runs("sgp", 1.0, factor=4.0), make_runs("allreduce", 2.0, factor=4.0)
     overview = answer(*calm, *slowed)
-    assert [cells[1] for cells in overview.answer_tables[0].cells] == [
-        "unreliable",
-        "SGP ahead",
+    first, second = list_lines(overview)
+    assert first.startswith(
+        "no slowdown | No result, because the machine was disturbed"
+    )
+    assert "SGP was 2.00 times as fast" in second
+    assert not overview.caveats
+
+
+def test_a_doubt_about_a_smaller_size_is_a_caveat():
+    rows = [
+        on_nodes(nodes, make_runs(kind, 1.0, factor=factor))
+        for nodes, factor in [(2, 1.0), (8, 1.0), (8, 4.0)]
+        for kind in ("sgp", "allreduce")
     ]
-    assert overview.caveats[0].startswith("Do not rely on this (4 ranks with no slow")
+    (caveat,) = answer(*rows, on_nodes(2, make_runs("dasgd", "crashed"))).caveats
+    assert caveat.startswith(
+        "Do not rely on this (2 nodes with no slowdown): trials of"
+    )
 
 
 def test_a_diverged_baseline_gets_a_rate_before_a_target():
@@ -320,13 +357,13 @@ def test_an_empty_table_gets_no_repeats_and_no_target_that_needs_no_training():
 
 
 @pytest.mark.parametrize(
-    ("ranks", "unit", "sizes"), [(4, "nodes", ["1", "2"]), (1, "ranks", ["1", "8"])]
+    ("ranks", "sizes"), [(4, ["1 node", "2 nodes"]), (1, ["1 rank", "8 ranks"])]
 )
-def test_nodes_are_counted_only_if_all_have_equally_many_ranks(ranks, unit, sizes):
+def test_nodes_are_counted_only_if_all_have_equally_many_ranks(ranks, sizes):
     runs = on_nodes(ranks, make_runs("sgp", 2.0)) + on_nodes(8, make_runs("sgp", 1.0))
     runs = [replace(x, trial=replace(x.trial, nodes=n)) for n, x in enumerate(runs, 1)]
     _, table = answer(runs).answer_tables
-    assert [column.name for column in table.columns] == [unit, *sizes]
+    assert [row[0] for row in table.cells] == sizes
 
 
 def test_times_to_different_targets_give_no_speedup_over_sizes():
@@ -339,8 +376,15 @@ def test_times_per_epoch_get_the_same_answer():
     overview = answer(
         *(make_runs(*x, factor=f, target=None) for x in times for f in (1.0, 4.0))
     )
-    assert "SGP is 1.20 times as fast" in overview.lead
-    assert overview.answer_tables[1].columns[0].unit == "seconds per epoch"
+    assert "SGP was 1.20 times as fast per epoch as" in list_lines(overview)[0]
+    assert overview.caption.startswith("Seconds per epoch, measured once")
+
+
+def test_many_algorithms_get_one_row_each():
+    kinds = "adpsgd", "allreduce", "dasgd", "dpsgd", "dsgt", "osgp", "sgp", "swift"
+    kinds += "localsgd", "diloco", "easgd", "ssgd"
+    _, table = answer(*(make_runs(kind, 1.0) for kind in kinds)).answer_tables
+    assert len(table.cells) == len(kinds)
 
 
 @cache
@@ -369,32 +413,30 @@ def test_forms_are_named_without_a_clear_lead(seconds):
     assert "bucketed all-reduce" in forms
 
 
-def test_the_shipped_sweep_has_one_line_per_algorithm_and_shows_its_best_form():
+def test_the_shipped_sweep_has_one_column_per_algorithm_and_shows_its_best_form():
     def seconds_of(trial):
         if trial.algorithm.kind == "osgp" and trial.compute.accumulation == 2:
             return 1.0
         return None if trial.algorithm.kind == "independent" else 4.0
 
     overview = answer(make_sweep_runs(seconds_of))
-    _, table = overview.answer_tables
-    rows = {name: cells for name, *cells in table.cells}
+    rows = list_times(overview)
     assert list(rows) == [
         *("plain all-reduce", "best all-reduce", "AD-PSGD", "DASGD"),
-        *("colocated OD-SGD (2)", "SGP"),
+        *("colocated OD-SGD*", "SGP"),
     ]
-    assert [cell.endswith("(2)") for cell in rows["AD-PSGD"]] == [*[False] * 4, True]
+    assert [cell.endswith("*") for cell in rows["AD-PSGD"]] == [*[False] * 4, True]
+    assert overview.footnote.startswith("* Our variant")
     assert len(overview.full_table.cells) == 8
     assert list_lines(overview)[-1].startswith(
-        "large messages (1) | SGP ahead | SGP | 4.00"
+        "large messages | In one run, SGP was 4.00 times as fast as all-reduce"
     )
     assert "OSGP (16 bits, 2 batches per step)" in overview.notes[-1].text
-    assert "2.56M parameters" in note(overview, "(1)")
-    assert "Our variant" in note(overview, "(2)")
     trained = note(overview, "Trained")
-    assert trained.startswith("A perceptron on digits, to training loss")
-    assert trained.endswith("Gradients are real, and padded to 4 ms by sleep.")
-    lines = format_answer(replace(overview, full_table=None), 80)
-    assert sum(line.startswith("DASGD ") for line in lines) == 1
+    assert trained.startswith(
+        "A perceptron on digits sleeps to take 4 ms per gradient."
+    )
+    assert trained.endswith("it imitates 2.56M parameters and 8.7 ms.")
 
 
 @pytest.mark.parametrize("is_large", [False, True])
@@ -420,30 +462,29 @@ def test_a_lead_at_the_pilots_rates_is_confirmed_before_any_tuning(source):
 
 def test_the_two_factors_give_the_speedup():
     overview = answer(make_runs("sgp", 1.15, epochs=1.15), make_runs("allreduce", 1.6))
-    assert "1.39 times as fast" in overview.lead
-    why = note(overview, "Why")
-    assert "1.60 times the throughput, for 1.15 times the samples" in why
-    assert "unless it needs 60 % more samples" in why
+    (result,) = overview.results
+    assert "1.39 times as fast" in result.statement
+    assert "SGP processes samples 60 % faster, but needs 15 % more" in result.why
 
 
 @pytest.mark.parametrize("seconds", [1.0, 2.1, 3.0])
 def test_the_answer_says_if_more_nodes_are_slower(seconds):
     runs = on_nodes(2, make_runs("sgp", 2.0)), on_nodes(4, make_runs("sgp", seconds))
     scaling = note(answer(*runs), "Scaling")
-    assert ("More nodes are slower" in scaling) == (seconds == 3.0)
+    assert ("more nodes are slower" in scaling) == (seconds == 3.0)
 
 
 @pytest.mark.parametrize("slowdown", ["constant", "heavy-tailed"])
 def test_all_reduce_is_the_best_only_if_its_forms_ran(slowdown):
     runs = make_sweep_runs(lambda x: 1.0 if x.algorithm.kind == "adpsgd" else 2.0)
     runs = [run for run in runs if run.trial.factors["slowdown.kind"] == slowdown]
-    assert "the best all-reduce" in answer(runs).lead
+    assert "the best all-reduce" in answer(runs).footnote
     runs = [run for run in runs if not run.trial.settings.get("drop_stragglers")]
     plain = [run for run in runs if run.trial.accumulation == 1]
-    assert "the best all-reduce" not in answer(plain).lead
+    assert "the best all-reduce" not in answer(plain).footnote
 
 
-def test_the_default_answer_decides_both_speedups_in_32_lines():
+def test_the_default_answer_decides_both_speedups_in_36_lines():
     def seconds_of(trial):
         is_large, kind = trial.compute.parameters, trial.algorithm.kind
         if kind == "independent" or (is_large and kind == "dasgd"):
@@ -470,13 +511,16 @@ def test_the_default_answer_decides_both_speedups_in_32_lines():
     study = replace(report_pages.make_study(runs), answers=())
     text = "\n".join(brief.render([study], 80))
     assert "8 ranks on 2 cores" in text
-    assert len(text.splitlines()) + len(["page", "command"]) + 1 <= 32, text
-    words = " ".join(text.split())
+    lines = text.partition("\n! ")[0].splitlines()
+    assert len(lines) + len(["page", "command"]) <= 36, text
     assert max(map(len, text.splitlines())) <= 80
-    assert "32 simulated seeds" in words
-    assert "random delays AD-PSGD wins" in words
-    assert "slow links (2) AD-PSGD wins" in words
-    assert "(1) Told which rank is slow" in words
+    words = " ".join(text.split())
+    assert words.startswith("With random delays or slow links, AD-PSGD is about 1.")
+    assert "speeds measured here with the samples needed in 32 simulated seeds" in words
+    assert "random delays AD-PSGD is 1." in words
+    assert "slow links AD-PSGD is 1." in words
+    assert "With links throttled to 2.5 Gbit/s, it imitates 2.56M parameters" in words
+    assert "All-reduce was told the slow rank" in words
     assert "--confirm" not in words
 
 
@@ -491,36 +535,42 @@ def test_a_workload_is_named_instead_of_the_default_data():
 
 def test_a_sweep_with_measured_gradients_says_so():
     runs = make_sweep_runs(lambda _: 1.0, "study.ranks=2", "compute.mode=measured")
-    assert "their times are measured" in note(answer(runs), "Trained")
+    assert "measured gradient times" in note(answer(runs), "Trained")
 
 
 @pytest.mark.parametrize(
-    ("baseline", "rival", "cell"),
-    [(1.0, 2.0, "0.50"), (None, 5.0, "> 10.0"), (5.0, None, "< 0.10")],
+    ("baseline", "rival", "words"),
+    [
+        (1.0, 2.0, "all-reduce was 2.00 times as fast as SGP, which computed"),
+        (None, 5.0, "SGP was more than 10.0 times as fast as all-reduce, which missed"),
+        (5.0, None, "all-reduce was more than 10.0 times as fast as SGP, which missed"),
+        (60.0, None, "all-reduce was ahead of SGP, which missed"),
+    ],
 )
-def test_the_speedup_is_the_rivals_whoever_wins(baseline, rival, cell):
+def test_the_faster_side_is_the_subject(baseline, rival, words):
     overview = answer(make_runs("allreduce", baseline), make_runs("sgp", rival))
-    assert overview.answer_tables[0].cells[0][3].startswith(f"{cell}, needs")
+    assert result_of(overview).startswith(f"In one run, {words}")
 
 
 def test_without_all_reduce_the_speedup_is_over_the_runner_up():
-    (line,) = list_lines(answer(make_runs("dasgd", 3.0), make_runs("sgp", 2.0)))
-    assert line == "4 ranks | SGP ahead | SGP | 1.50 over DASGD, needs 6 repeats"
+    text = result_of(answer(make_runs("dasgd", 3.0), make_runs("sgp", 2.0)))
+    assert text.startswith("In one run, SGP was 1.50 times as fast as DASGD")
 
 
 @pytest.mark.parametrize(
-    ("epochs", "line"),
+    ("epochs", "words"),
     [
-        (1.0, "SGP wins | SGP | 1.30 (1.21 to 1.40)"),
-        (1.2, "under 10 % apart | SGP | 1.08 (1.01 to 1.16)"),
-        (1.3, "too close to call | SGP | 1.00 (0.93 to 1.07)"),
+        (1.0, "SGP is 1.30 (1.21 to 1.40) times as fast as all-reduce, which"),
+        (1.2, "Under 10 % apart: SGP is 1.08 (1.01 to 1.16) times as fast"),
+        (1.28, "Too close to call: SGP is 1.02 (0.95 to 1.09) times as fast"),
+        (1.35, "Too close to call: all-reduce is 1.04 (0.97 to 1.11) times as fast"),
     ],
 )
-def test_an_estimate_replaces_the_line_but_no_time(epochs, line):
+def test_an_estimate_replaces_the_result_but_no_time(epochs, words):
     rows = make_runs("sgp", 1.0), make_runs("allreduce", 1.3)
     overview = answer(with_seeds(rows[0], epochs), with_seeds(rows[1]))
-    assert list_lines(overview) == [f"4 ranks | {line}"]
-    assert overview.answer_tables[0].columns[0].name == "32 simulated seeds"
+    assert result_of(overview).startswith(words)
+    assert "32 simulated seeds" in overview.method
     assert "--confirm" not in note(overview, "Next")
     assert overview.answer_tables[1].cells == answer(*rows).answer_tables[1].cells
 
@@ -538,7 +588,8 @@ def test_a_withheld_estimate_gives_its_reason_and_the_next_step(record, words, o
     (run,) = with_seeds(make_runs("sgp", 1.0))
     baseline = with_seeds(make_runs("allreduce", 1.3))
     overview = answer([replace(run, seed_record=record)], baseline)
-    assert list_lines(overview) == [f"4 ranks | SGP ahead | SGP | 1.30, needs {option}"]
+    assert result_of(overview).startswith("In one run, SGP was 1.30 times as fast")
+    assert result_of(overview).endswith(f"To decide, use {option}.")
     assert words in note(overview, "Seeds")
     assert note(overview, "Next").endswith(option)
 
@@ -549,29 +600,39 @@ def test_a_withheld_estimate_gives_its_reason_and_the_next_step(record, words, o
 )
 def test_the_setup_names_the_network(networks, text):
     runs = make_runs("sgp", 1.0) + make_runs("allreduce", 1.3)
-    assert "RDMA" not in note(answer(runs), "Machine")
+    assert "RDMA" not in answer(runs).caption
     overview = answer(
         replace(run, traffic=replace(run.traffic, network=network))
         for run, network in zip(runs, networks, strict=True)
     )
-    assert text in note(overview, "Machine")
+    assert text in overview.caption
 
 
 @pytest.mark.parametrize(
-    ("balanced", "footnote"),
-    [(3.0, "it takes 3.00 s."), (None, "there is no time to compare."), (0.5, "")],
+    ("balanced", "otherwise"),
+    [
+        (3.6, "if not, it still leads."),
+        (3.7, "if not, it is a draw."),
+        (4.3, "if not, it is a draw."),
+        (4.5, "if not, it loses."),
+        (None, "no time shows how it does otherwise."),
+        (0.5, ""),
+    ],
 )
-def test_a_footnote_says_what_all_reduce_was_told(balanced, footnote):
+def test_a_result_says_what_all_reduce_was_told(balanced, otherwise):
     def seconds_of(trial):
         if trial.algorithm.settings.get("drop_stragglers"):
             return 1.0
+        if trial.algorithm.kind == "allreduce":
+            return None
         return balanced if trial.algorithm.kind == "allreduce-balanced" else 4.0
 
     overview = answer(
         make_sweep_runs(seconds_of, "study.ranks=4", "axes.slowdowns=['3x']")
     )
-    assert list_lines(overview)[0].split(" | ")[1] == "all-reduce ahead"
-    assert note(overview, "(1)").partition("If it must measure that, ")[2] == footnote
+    text = result_of(overview).partition(" To decide")[0]
+    assert text.startswith("In one run, all-reduce was")
+    assert text.partition("All-reduce was told the slow rank; ")[2] == otherwise
 
 
 def test_the_printed_lines_are_those_of_the_full_table():
@@ -606,7 +667,8 @@ def test_a_tie_among_the_forms_of_all_reduce_is_its_lead():
         return 1.0 if trial.algorithm.kind.startswith("allreduce") else 4.0
 
     changes = "study.ranks=4", "axes.slowdowns=['3x']"
-    assert ": all-reduce ahead;" in answer(make_sweep_runs(seconds_of, *changes)).lead
+    lead = answer(make_sweep_runs(seconds_of, *changes)).lead
+    assert lead.startswith("All-reduce was ahead")
 
 
 def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
@@ -620,7 +682,7 @@ def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
 
 
 @pytest.mark.parametrize(
-    ("seconds", "result"), [(1.0, "unreliable"), (None, "no winner")]
+    ("seconds", "result"), [(1.0, "No result, because"), (None, "No algorithm reaches")]
 )
 def test_one_condition_has_a_line_for_each_size(seconds, result):
     (run,) = make_runs("allreduce", seconds and 3.0)
@@ -632,5 +694,5 @@ def test_one_condition_has_a_line_for_each_size(seconds, result):
         on_nodes(8, [replace(run, times=times)]),
     )
     small, large = list_lines(overview)
-    assert small == "2 nodes | SGP ahead | SGP | 2.00, needs 6 repeats"
-    assert large.startswith(f"8 nodes | {result} |")
+    assert small.startswith("2 nodes | In one run, SGP was 2.00 times as fast")
+    assert large.startswith(f"8 nodes | {result}")

@@ -173,7 +173,7 @@ def test_competitive_control_is_reported_first_and_once(tmp_path):
         opening = " ".join(text.split())
         assert "workers that never communicate" in opening
         assert text.count(warning) == 1
-        assert "all-reduce alone" in text
+        assert "All-reduce has no other algorithm to compare with" in opening
 
 
 def test_miss_of_the_control_does_not_count(tmp_path):

@@ -4,8 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.report.answer.crossover import find_scans
+from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.tables.numbers import TIMES
-from tests.support.runs.report_verdicts import make_runs, with_seeds
+from tests.support.runs.report_verdicts import decide, make_runs, with_seeds
 from tests.unit.report.answer.test_answer import answer, note, on_nodes
 
 
@@ -29,17 +31,24 @@ def on_size(runs, nodes):
     return on_nodes(nodes, runs)
 
 
-def describe(place, speedups, seeds=with_seeds):
-    """Return the sentence, given SGP's speedup at each value."""
+def list_rows(place, speedups, seeds=with_seeds):
+    """Return runs, given SGP's speedup at each value; with None, both rows miss."""
     rows = []
     for value, speedup in speedups.items():
-        for kind, seconds in ("sgp", 1.0), ("allreduce", speedup):
+        for kind, seconds in ("sgp", speedup and 1.0), ("allreduce", speedup):
             (run,) = seeds(place(make_runs(kind, seconds), value))
-            rows.append(
-                [replace(run, trial=replace(run.trial, config_id=f"{kind}{value}"))]
-            )
-    text = note(answer(*rows), "Scan").replace(TIMES, "x")
-    return text.replace("best all-reduce", "all-reduce").replace("fastest ", "")
+            trial = replace(run.trial, config_id=f"{kind}{value}")
+            rows.append([replace(run, trial=trial)])
+    return rows
+
+
+def describe(place, speedups, seeds=with_seeds):
+    text = note(answer(*list_rows(place, speedups, seeds)), "Scan")
+    return text.replace(TIMES, "x")
+
+
+def list_scans(*rows):
+    return [scan.record() for scan in find_scans(list_columns(decide(*rows)))]
 
 
 @pytest.mark.parametrize(
@@ -47,51 +56,90 @@ def describe(place, speedups, seeds=with_seeds):
     [
         (
             at_rate,
-            {1: 2.0, 5: 1.22, 10: 0.99, 25: 0.8},
-            "SGP beats the all-reduce at link rates of 5 Gbit/s (1.22x) and below, but"
-            " not at 10 Gbit/s; all-reduce wins at 25 Gbit/s.",
+            {1: 2.0, 2: 1.5, 5: 1.22, 10: 0.99, 25: 0.8},
+            "SGP beats all-reduce by 1.2 to 2.0x at link rates of 1 Gbit/s to 5 Gbit/s;"
+            " neither wins at 10 Gbit/s; all-reduce wins at 25 Gbit/s.",
         ),
         (
             with_factor,
             {1.0: 0.95, 2.0: 1.05, 4.0: 1.5, 8.0: 2.0},
-            "SGP beats the all-reduce at straggler factors of 4x (1.50x) and above, but"
-            " not significantly at 2x.",
+            "SGP beats all-reduce by 1.5 to 2.0x at straggler factors of 4x and 8x;"
+            " neither wins at 1x and 2x.",
         ),
         (
             with_delays,
             {0.2: 0.99, 0.5: 1.3},
-            "SGP beats the all-reduce at mean delays of 50 % (1.30x), but not at 20 %.",
+            "SGP beats all-reduce by 1.3x at mean delays of 50 %; neither wins at"
+            " 20 %.",
         ),
         (
             on_size,
             {2: 0.99, 4: 1.3, 8: 0.99},
-            "SGP beats the all-reduce on 4 nodes (1.30x), but not on 2 nodes"
-            " or 8 nodes.",
+            "SGP beats all-reduce by 1.3x on 4 nodes; neither wins on 2 nodes and 8"
+            " nodes.",
         ),
         (
             at_rate,
             {1: 2.0, 5: 1.5},
-            "SGP beats the all-reduce at link rates of 1 Gbit/s (2.00x) and 5 Gbit/s"
-            " (1.50x), so any crossover is outside this range.",
+            "SGP beats all-reduce by 1.5 to 2.0x at link rates of 1 Gbit/s and 5"
+            " Gbit/s, so any crossover is outside this range.",
         ),
         (
             with_factor,
             {2.0: 0.95, 4.0: 0.8},
-            "No rival wins significantly at straggler factors of 2x to 4x; all-reduce"
+            "No rival wins significantly at straggler factors of 2x and 4x; all-reduce"
             " wins at 4x.",
         ),
     ],
 )
-def test_a_scan_names_the_last_win_and_the_next_value(place, speedups, sentence):
+def test_a_scan_names_the_winner_at_each_value(place, speedups, sentence):
     assert describe(place, speedups) == sentence
 
 
 def test_single_runs_decide_no_crossover():
     assert describe(at_rate, {1: 2.0, 5: 0.5}, seeds=list) == (
-        "No rival wins significantly at link rates of 1 Gbit/s to 5 Gbit/s; a rival is"
-        " ahead at 1 Gbit/s."
+        "No rival wins significantly at link rates of 1 Gbit/s and 5 Gbit/s; a rival"
+        " was ahead at 1 Gbit/s."
     )
 
 
 def test_one_value_is_no_scan():
     assert describe(with_factor, {1.0: 0.8, 4.0: 2.0}) == ""
+    assert describe(at_rate, {0.1: None, 1: 2.0}) == ""
+
+
+def test_a_scan_omits_the_values_without_a_result():
+    rows = list_rows(at_rate, {0.1: None, 1: 2.0, 5: 2.0, 10: 0.8})
+    failed = with_seeds(at_rate(make_runs("dasgd", "crashed"), 5))
+    (scan,) = list_scans(*rows, failed)
+    assert [point["value"] for point in scan["points"]] == [1e9, 10e9]
+    assert scan["crossovers"] == [[1e9, 10e9]]
+    assert [point["result"]["winner"] for point in scan["points"]] == [
+        "sgp",
+        "allreduce",
+    ]
+
+
+def with_budget(samples_of):
+    def place(runs, gigabits):
+        budget = {"budget.samples": samples_of(gigabits)}
+        return on_nodes(4, at_rate(runs, gigabits), **budget)
+
+    return place
+
+
+def test_a_budget_that_follows_the_rate_keeps_the_scan():
+    place = with_budget(lambda gigabits: 8000 // gigabits)
+    (scan,) = list_scans(*list_rows(place, {1: 2.0, 10: 0.8}))
+    assert scan["crossovers"] == [[1e9, 10e9]]
+
+
+def test_compared_budgets_have_one_scan_each():
+    rows = list_rows(with_budget(lambda _: 800), {1: 2.0, 10: 0.8})
+    for (run,) in list_rows(with_budget(lambda _: 1600), {1: 2.0, 10: 1.5}):
+        trial = replace(run.trial, config_id=f"longer {run.trial.config_id}")
+        rows.append([replace(run, trial=trial)])
+    assert sorted(scan["crossovers"] for scan in list_scans(*rows)) == [
+        [],
+        [[1e9, 10e9]],
+    ]

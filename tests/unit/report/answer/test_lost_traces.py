@@ -9,7 +9,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.report import read_report
-from dsgd_bench.report.answer.result_lines import format_ratio
+from dsgd_bench.report.answer.ratios import format_ratio
 from dsgd_bench.report.export.summary_files import to_json
 
 # Balancing is a close rival of AD-PSGD, whose lead over plain all-reduce is large.
@@ -41,13 +41,16 @@ def intact(tmp_path_factory):
 
 
 def read_answer(study):
-    """Return the opening and the stored verdict, after checking that they agree."""
-    lead = study.selected.overview.lead
+    """Return the stated result and the stored verdict, which must agree."""
+    ((_, lead),) = study.selected.overview.answer_tables[0].cells
     (record,) = json.loads(to_json([study], ""))["studies"][0]["winners"]
     result = record["result"]
-    assert (" wins;" in lead) == bool(result["winner"])
-    assert ("times as fast" in lead) == bool(result["speedup"])
-    assert not result["speedup"] or f" {format_ratio(result['speedup'])} " in lead
+    assert ("This is significant." in lead) == bool(result["winner"])
+    if result["outcome"] == "unreliable":
+        assert "times as fast" not in lead
+    else:
+        speedup = max(result["speedup"], 1 / result["speedup"])
+        assert f" {format_ratio(speedup)} " in lead
     assert all(doubt in lead for doubt in record["doubts"])
     return lead, record
 

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from collections import Counter
 from dataclasses import replace
 from math import exp
@@ -71,7 +72,7 @@ def check_study(verdict):
     overview = build_overview(verdict.configs, columns, ())
     assert max(map(len, "\n".join(format_answer(overview, 80)).splitlines())) <= 80
     field = json.loads(json.dumps(verdict.record(), allow_nan=False))["result"]
-    ((_, stated, _, _),) = overview.answer_tables[0].cells
+    ((_, stated),) = overview.answer_tables[0].cells
     panels = time_split.list_panels(columns)
     records = [
         {x.name: y for x, y in row.items()} for row in time_split.records(panels)
@@ -82,7 +83,11 @@ def check_study(verdict):
         assert sum(parts) == pytest.approx(bar["time"], rel=0.01)
         assert min(parts) >= 0
 
-    assert stated.endswith(" wins") == bool(field["winner"])
+    claims_win = re.search(r" is fastest| (is|are) (about|faster)", overview.lead)
+    assert bool(claims_win) == bool(field["winner"])
+    if field["outcome"] not in ("unreliable", "no winner"):
+        assert verdict.sentence.startswith(stated)
+    assert not re.search(r"\b0\.\d+ (\(.*?\) )?times as fast", stated)
     marked = [bar["algorithm"] for bar in bars if bar["is_winner"]]
     assert marked == ([field["winner"]] if field["winner"] else [])
     if field["leader"]:
@@ -90,7 +95,8 @@ def check_study(verdict):
         assert times[field["leader"]] == min(times.values())
         (leader,) = (x for x in verdict.configs if x.algorithm == field["leader"])
         name = "all-reduce" if leader.trial.is_all_reduce else leader.name
-        assert stated.rpartition(" ")[0].endswith(name)
+        subject = re.split(" (is|was|has) ", stated)[0]
+        assert subject.lower().endswith(name.lower())
     if field["basis"] == "simulated seeds":
         times = {bar["algorithm"]: bar["time"] for bar in bars}
         ratio = times[field["baseline"]] / times[field["rival"]]

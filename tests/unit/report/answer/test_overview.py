@@ -67,7 +67,7 @@ def test_the_details_give_the_margin_and_the_causes_of_each_column(sweep):
     columns = [note.text for note in sweep.overview.notes[-6:]]
     assert "AD-PSGD needed 1.60 times as many samples" in columns[0]
     assert columns[-1].startswith(
-        "On 4 nodes with one rank 4\N{MULTIPLICATION SIGN} slower: DASGD ahead;"
+        "On 4 nodes with one rank 4\N{MULTIPLICATION SIGN} slower: In one run, DASGD"
     )
     assert "all-reduce and AD-PSGD waited 50 % of the time for rank 0" in columns[-1]
 
@@ -78,22 +78,15 @@ def test_scaling_efficiency_is_relative_to_the_smallest_size(sweep):
     assert rows["no slowdown", "allreduce"] == ("50.0", "50.0 (50 %)", "50.0 (25 %)")
 
 
-def test_every_format_has_the_answer_then_times_then_causes_then_each_caveat_once():
+def test_every_format_has_the_finding_then_times_then_notes_then_each_caveat_once():
     study = make_sweep(disturbance=Disturbance(0.9, 0.9, "other processes"))
-    parts = [
-        "Trained",
-        "unreliable",
-        "seconds to target",
-        "Why",
-        "Next",
-        "Do not rely on this",
-    ]
     brief, *full = texts_of(study)
     for text in (brief, *full):
+        parts = "There is no result.", "Seconds to reach", "Next", "Do not rely on this"
         places = [text.index(part) for part in parts]
         assert places == sorted(places)
+        assert "No result, because the machine was disturbed" in text
         assert text.count("Do not rely on this") == 1
-        assert "Do not rely on this (all conditions): the machine was" in text
     for detail in ("Columns", "Map of winners", "scaling efficiency"):
         assert detail not in brief
         assert all(detail in text for text in full)
@@ -123,11 +116,11 @@ def test_short_report_fits_its_width(sweep, columns, name):
 @pytest.mark.parametrize(
     ("times", "words"),
     [
-        ((1.0, 1.0), ": tie;"),
-        ((1.0, None), "SGP is > 50.0 times"),
+        ((1.0, 1.0), "A tie: "),
+        ((1.0, None), "SGP was more than 50.0 times"),
         ((1.0, "diverged"), "all-reduce diverged at an untuned learning rate"),
         ((1.0, "crashed"), "trials of all-reduce failed"),
-        ((None, None), "no algorithm reaches the target"),
+        ((None, None), "No algorithm reaches the target"),
     ],
 )
 def test_results_without_a_plain_ratio(times, words):
@@ -139,7 +132,7 @@ def test_results_without_a_plain_ratio(times, words):
             for run in make_runs(kind, time, factor=factor)
         ]
     )
-    assert words in study.overview.lead
+    assert words in study.overview.answer_tables[0].cells[0][1]
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,9 @@ def test_sentence_has_winner_margin_certainty_and_reason():
         make_runs("adpsgd", 1.0, factor=10.0),
     )
     assert result.text == (
-        "10x on rank 0: adpsgd reaches the target first, in 1.00 s,"
-        " 3.00 \N{MULTIPLICATION SIGN} faster than allreduce (one run each, so"
-        " significance is untested); allreduce waited 67 % of the time for rank 0."
+        "10x on rank 0: In one run, AD-PSGD was 3.00 times as fast as all-reduce, which"
+        " waited 67 % of the time for rank 0. To decide, use --confirm. AD-PSGD took"
+        " 1.00 s to reach the target, and all-reduce 3.00 s."
     )
     assert (result.winner.algorithm, result.seconds) == ("adpsgd", 1.0)
     assert result.certainty is Certainty.SINGLE_RUN
@@ -37,7 +37,8 @@ def test_clear_lead_over_all_is_significant():
         make_runs("allreduce", *spread(2.0)), make_runs("adpsgd", *spread(1.0))
     )
     assert result.certainty is Certainty.SIGNIFICANT
-    assert "(statistically significant, 14 runs each)" in result.sentence
+    assert result.sentence.startswith("In 14 runs, AD-PSGD was 2.00 (")
+    assert "This is significant." in result.sentence
 
 
 def test_few_runs_are_inconclusive():
@@ -53,7 +54,7 @@ def test_lower_median_is_not_called_faster_against_the_paired_runs():
         make_runs("allreduce", 1.0, 2.1, 3.0, target=None),
         make_runs("adpsgd", 1.5, 2.0, 4.0, target=None),
     )
-    assert "not decided against allreduce" in result.sentence
+    assert result.sentence.startswith("Too close to call: in 3 runs, all-reduce was")
 
 
 def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
@@ -64,7 +65,7 @@ def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
         make_runs("dpsgd", *close, target=None),
     )
     assert result.certainty is Certainty.INCONCLUSIVE
-    assert "not decided against dpsgd" in result.sentence
+    assert "D-PSGD is close to AD-PSGD." in result.sentence
 
 
 @pytest.mark.parametrize("count", [1, 14])
@@ -76,8 +77,7 @@ def test_difference_below_the_resolution_is_no_lead(count, time, gap):
     )
     is_measured = count > 1 or time == 1.0
     assert (result.certainty is Certainty.TIE) == is_measured
-    assert (" tie " if is_measured else "not decided") in result.sentence
-    assert "faster" not in result.sentence
+    assert result.sentence.startswith("A tie:" if is_measured else "Too close to call:")
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_difference_below_the_resolution_is_no_lead(count, time, gap):
     [
         ([MISS], [MISS], "No algorithm reaches the target, so"),
         (["diverged"], ["diverged"], "No algorithm reaches the target, so"),
-        ([MISS] * 3, [1.0, MISS, MISS], "adpsgd does in 1 of 3"),
+        ([MISS] * 3, [1.0, MISS, MISS], "AD-PSGD does in 1 of 3"),
         ([0.0], [0.0], "initial model already meets the target"),
         (["crashed"], ["crashed"], "Every algorithm has failed trials"),
         (["crashed"], [MISS], "No algorithm without failed trials"),
@@ -103,10 +103,14 @@ def test_no_winner(reference, other, words):
 @pytest.mark.parametrize(
     ("reference", "other", "words"),
     [
-        ([MISS], [1.0], "while allreduce misses it within the budget"),
+        ([MISS], [1.0], "all-reduce, which missed the target."),
         (["diverged"], [1.0], "all-reduce diverged at an untuned learning rate"),
-        ([0.1, MISS, MISS], [1.0] * 3, "while allreduce misses it in 2 of 3 runs"),
-        ([5.0] * 3, [1.0, 2.0, MISS], "in 2.00 s (1 of its 3 runs missed)"),
+        ([0.1, MISS, MISS], [1.0] * 3, "which missed the target in 2 of 3 runs"),
+        (
+            [5.0] * 3,
+            [1.0, 2.0, MISS],
+            "2.00 s to reach the target (1 of its 3 runs missed)",
+        ),
         (["crashed"], [1.0], "trials of all-reduce failed"),
         ([0.1, "crashed"], [1.0] * 2, "trials of all-reduce failed"),
     ],
@@ -127,7 +131,7 @@ def test_without_a_target_the_time_per_epoch_decides():
         make_runs("independent", 0.5, target=None),
     )
     assert result.measure == "time per epoch"
-    assert result.sentence.startswith("adpsgd is fastest per epoch, at 1.00 s")
+    assert "AD-PSGD took 1.00 s per epoch, and all-reduce 2.00 s." in result.sentence
     assert verdict.control_warning([result]) == verdict.shared_caveats([result]) == ""
 
 
@@ -142,7 +146,7 @@ def test_without_the_reference_the_margin_is_over_the_runner_up():
     result = single_verdict(
         make_runs("sgp", 4.0), make_runs("dpsgd", 2.0), make_runs("adpsgd", 1.0)
     )
-    assert "2.00 \N{MULTIPLICATION SIGN} faster than dpsgd" in result.sentence
+    assert "2.00 times as fast as D-PSGD" in result.sentence
     assert [line.algorithm for line in result.configs] == ["adpsgd", "dpsgd", "sgp"]
 
 

@@ -8,7 +8,7 @@ from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.report.answer.notes import join_algorithms
 from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
-from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
+from tests.support.runs.report_verdicts import make_runs, single_verdict
 from tests.unit.report.answer.test_answer import answer, note, on_nodes, summarize
 
 
@@ -91,24 +91,12 @@ def test_only_all_reduce_must_beat_every_row_to_win(first, second, outcome):
     assert single_verdict(*rows, mixed).result.outcome == outcome
 
 
-def test_the_largest_estimate_comes_first():
-    rows = []
-    for factor, seconds in (2.0, 1.5), (3.0, 3.0):
-        rows.append(with_seeds(make_runs("sgp", 1.0, factor=factor)))
-        rows.append(with_seeds(make_runs("allreduce", seconds, factor=factor)))
-    assert note(answer(*rows), "Why") == (
-        f"With one rank 3{TIMES} slower, SGP has 3.00 times the throughput, for 1.00"
-        f" times the samples. With one rank 2{TIMES} slower, the factors are 1.50"
-        " and 1.00."
-    )
-
-
 @pytest.mark.parametrize(("seconds", "is_slower"), [(2.1, False), (2.4, True)])
 def test_more_nodes_are_slower_only_by_over_a_tenth(seconds, is_slower):
     small, large = make_runs("sgp", 2.0), make_runs("sgp", seconds)
     lead = note(answer(on_nodes(2, small), on_nodes(8, large)), "Scaling")
     assert ("at best 2.40 s on 8, against 2.00 s on 2" in lead) == is_slower
-    assert ("More nodes are slower" in lead) == is_slower
+    assert ("more nodes are slower" in lead) == is_slower
 
 
 def test_the_scaling_goes_from_the_smallest_to_the_largest_size():
@@ -119,7 +107,7 @@ def test_the_scaling_goes_from_the_smallest_to_the_largest_size():
         for nodes, seconds in zip((2, 4, 8), row, strict=True)
     ]
     assert note(answer(*rows), "Scaling") == (
-        f"From 2 to 8 nodes, all-reduce gained 4.0{TIMES},"
+        f"From 2 to 8 nodes, all-reduce sped up 4.0{TIMES},"
         f" the others 2.0 to 3.0{TIMES}."
     )
 

@@ -33,10 +33,10 @@ def test_verdicts_precede_figure_warnings_and_tables():
     )
     assert_order(
         body,
-        "<dt>Trained",
+        f"<h2>{toy.overview.lead}",
         f'<a href="#{toy.overview.result_trials[0]}">',
         'alt="the loss"',
-        "seconds to target",
+        "Seconds to reach",
         toy.warnings[0].text,
         "<table>",
         "do not reproduce the papers",
@@ -65,8 +65,7 @@ def test_the_table_of_times_names_each_condition_once_above_its_sizes():
     runs = [*make_runs(factors=(1.0,), ranks=2), *make_runs(factors=(1.0, 10.0))]
     headings = re.findall(r'colspan="(\d)">([^<]*)', page_body(make_study(runs)))
     slowed = "1", "one rank 10\N{MULTIPLICATION SIGN} slower"
-    assert headings[1:3] == [("1", "no slowdown"), slowed]
-    assert headings[4:] == [("2", "no slowdown"), slowed]
+    assert headings[1:] == [("2", "no slowdown"), slowed]
 
 
 def test_control_warning_precedes_all_studies():
@@ -78,7 +77,7 @@ def test_control_warning_precedes_all_studies():
     )
     assert page_body(needless).count(warning) == 1
     notebook = html.unescape(page.render_summary([needless]))
-    assert_order(notebook, warning, "best rival", "<table>")
+    assert_order(notebook, warning, "Seconds to reach", "<table>")
 
 
 @pytest.mark.parametrize("outcome", [HOLDS, FAILS])

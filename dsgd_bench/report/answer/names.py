@@ -1,0 +1,60 @@
+"""The names of algorithms and conditions within the answer's sentences."""
+
+from collections.abc import Sequence
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Result
+from dsgd_bench.io.phrases import inflect, join_names
+from dsgd_bench.report.answer.grid import Column
+
+ALL_REDUCE = "all-reduce"
+
+MAX_NAMES = 3
+"""Number of names that a sentence lists before it counts the rest."""
+
+
+def name_side(config: ConfigSummary, result: Result) -> str:
+    """Return the name of a compared row; a sweep's best form is just "all-reduce"."""
+    is_baseline = config.trial.is_all_reduce and result.is_over_all_reduce
+    if is_baseline and "protocol" in config.trial.factors:
+        return ALL_REDUCE
+    return config.name
+
+
+def name_subject(config: ConfigSummary, result: Result) -> str:
+    """Return `name_side` at the start of a sentence."""
+    name = name_side(config, result)
+    kind = config.trial.algorithm.partition("@")[0]
+    if name.startswith(kind):  # a plug-in keeps the spelling of its author
+        return name
+    return capitalize(name)
+
+
+def capitalize(text: str) -> str:
+    """Return a text with its first letter in upper case, and the others unchanged."""
+    return text[:1].upper() + text[1:]
+
+
+def name_baseline(columns: Sequence[Column]) -> str:
+    """Return "best all-reduce" if all suitable forms ran, or else a weaker name."""
+    is_best = all(column.verdict.has_best_all_reduce for column in columns)
+    return f"{'best' if is_best else 'fastest'} {ALL_REDUCE}"
+
+
+def name_conditions(some: Sequence[Column], columns: Sequence[Column]) -> str:
+    """Return " with random delays" or " on 4 nodes"; nothing for all columns."""
+    if len(some) == len(columns):
+        return ""
+    if len({column.condition for column in columns}) == 1:
+        sizes = join_names([str(column.size) for column in some], "or")
+        return f" on {sizes} {inflect(some[0].unit, some[-1].size)}"
+    return f" with {join_names([column.phrase for column in some], 'or')}"
+
+
+def list_names(names: Sequence[str], separator: str = ", ") -> str:
+    """Return "a, b and c", or "a, b and 5 more"; names with commas are quoted."""
+    if separator == ", " and len(names) > 1:
+        names = [f'"{name}"' if "," in name else name for name in names]
+    if len(names) > MAX_NAMES:
+        names = [*names[: MAX_NAMES - 1], f"{len(names) - MAX_NAMES + 1} more"]
+    return " and ".join(filter(None, (separator.join(names[:-1]), *names[-1:])))

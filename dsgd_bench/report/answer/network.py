@@ -1,0 +1,80 @@
+"""The description of a simulated network: by its preset, or else by its values."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from dsgd_bench.analysis import labels
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.tables.numbers import format_si
+from dsgd_bench.spec.network import PRESETS
+
+BANDWIDTH, LATENCY = "network.inter_node.bandwidth", "network.inter_node.latency"
+
+TRAFFIC_KEYS = (
+    "inter_node",
+    "intra_node",
+    "allreduce",
+    "rails",
+    "background",
+    "rates",
+    "topology",
+    "duplex",
+    "crowded",
+    "eager",
+    "progress",
+    "poll",
+    "staging",
+    "wire_bytes",
+)
+"""The keys of ``[network]`` that set the cost of messages. Commands set the others."""
+
+
+def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
+    """Return "ethernet-10" or "links of 100 Mbit/s and 25 µs", given trials' settings.
+
+    A value that varies between the trials is left out, because a condition names it.
+    """
+    shared = {}
+    for key, value in settings[0].items():
+        if all(other.get(key) == value for other in settings):
+            shared[key] = value
+
+    name = shared.get(labels.NETWORK_NAME_KEY, "")
+    changed = []
+    if name in PRESETS:
+        changed = _list_changed_keys(shared, name)
+        if not changed and BANDWIDTH in shared and LATENCY in shared:
+            return name
+
+    values = []
+    if BANDWIDTH in shared:
+        rate = shared[BANDWIDTH]
+        values.append(format_si(rate, "bit/s") if rate else "unlimited rate")
+    if LATENCY in shared:
+        values.append(f"{1e6 * shared[LATENCY]:,g} \N{MICRO SIGN}s latency")
+    parts = [f"links of {join_names(values)}"] if values else []
+    for key in changed:
+        if key not in (BANDWIDTH, LATENCY):
+            parts.append(f"{key} = {labels.format_short(shared[key])}")
+    if name and name not in PRESETS:
+        parts.append(f"based on {name}")
+    return ", ".join(parts)
+
+
+def _list_changed_keys(settings: Mapping[str, Any], preset: str) -> list[str]:
+    """Return the `TRAFFIC_KEYS` whose values differ from a preset's."""
+    changed = []
+    for key, value in settings.items():
+        table, *path = key.split(".")
+        if table != "network" or path[0] not in TRAFFIC_KEYS:
+            continue
+        default: Any = PRESETS[preset]
+        for part in path:
+            if isinstance(default, msgspec.Struct):
+                default = msgspec.structs.asdict(default)
+            default = default.get(part) if isinstance(default, Mapping) else None
+        if value != default:
+            changed.append(key)
+    return changed

@@ -1,0 +1,33 @@
+"""A simulated network has the name of its preset only with the preset's values."""
+
+import pytest
+
+from dsgd_bench.config import read_study
+from dsgd_bench.report.answer.network import describe_network
+from dsgd_bench.spec.network import PRESETS
+
+LATENCY = "25 \N{MICRO SIGN}s latency"
+
+
+def describe(**network):
+    study = {"study": {"ranks": 2, "budget": {"steps": 1}}, "network": network}
+    study |= {"algorithm": {"kind": "allreduce"}, "problem": {"kind": "quadratic"}}
+    study |= {"optimizer": {"lr": 0.1}, "compute": {"mode": "emulated", "seconds": 1}}
+    return describe_network([trial.flat() for trial in read_study(study).trials])
+
+
+@pytest.mark.parametrize("name", PRESETS)
+def test_an_unchanged_preset_keeps_its_name(name):
+    assert describe(preset=name, seed=3) == name
+
+
+@pytest.mark.parametrize(
+    ("changes", "text"),
+    [
+        ({"inter_node": {"bandwidth": 1e8}}, f"links of 100 Mbit/s and {LATENCY}"),
+        ({"inter_node": {"bandwidth": [1e8, 1e10]}}, f"links of {LATENCY}"),
+        ({"eager": 0}, f"links of 10 Gbit/s and {LATENCY}, network.eager = 0"),
+    ],
+)
+def test_a_changed_network_is_described_by_its_values(changes, text):
+    assert describe(preset="ethernet-10", **changes) == text
