@@ -35,6 +35,9 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     is_per_node : bool
         Whether the trial is the form with one worker per node, which no other trial's
         names or columns depend on either. A written group size does not set it.
+    is_later_form : bool
+        Whether a written group has this accumulation only because of the searches,
+        which 0.11.0 did not apply to groups. It moves no column of that release.
     """
 
     condition: str = ""
@@ -43,6 +46,7 @@ class CellSpec(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     problem: NonNegativeInt = 0
     addition: Literal["", "condition", "form", "plain"] = ""
     is_per_node: bool = False
+    is_later_form: bool = False
 
 
 class Omission(Struct, frozen=True):

@@ -33,7 +33,7 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
     """Thin out the accumulations of balancing, and of large messages on known links.
 
     Without ``forms.probe``, the one that version 1 of the sweep ran stays too, so that
-    its FOM lines do.
+    its FOM lines do. So do those that written groups ran before they had searches.
     """
     if (options := forms.read_options(tables)) is None:
         return list(trials)
@@ -51,17 +51,41 @@ def keep_best(trials: Sequence[Trial], tables: Table) -> list[Trial]:
             is_plain = trial.cell.row.partition(", ")[0] == trial.algorithm.kind
             if trial.cell.is_per_node or not (is_plain and options.plain == "all"):
                 slower.add(id(trial))
+    later = set[int]()
     for row in rows.values() if forms.choose_accumulations(tables) else ():
-        usual = [trial for trial in row if trial.cell.addition != "form"] or row
-        kept = [] if options.probe else [_find_released(usual)]
-        is_unreleased = row[0].cell.addition == "condition" or row[0].cell.is_per_node
-        if kept and row[0].protocol and is_unreleased:
-            kept = _list_close(row, piloted)
-        if options.probe or row[0].protocol or not row[0].compute.parameters:
-            protocol = _find_guide(row[0])
-            kept += [_find_best(x, protocol, piloted) for x in (usual, row)]
-        slower |= set(map(id, row)) - set(map(id, kept))
-    return [trial for trial in trials if id(trial) not in slower]
+        first, guide = row[0], _find_guide(row[0])
+        kept = _choose_forms(row, guide, piloted, is_probed=options.probe)
+        is_written_group = first.ranks_per_worker > 1 and not first.cell.is_per_node
+        if is_written_group and first.protocol and not options.probe:
+            unsearched = structs.replace(guide, takes_additions=False)
+            earlier = _choose_forms(row, unsearched, (), is_probed=False)
+            later |= kept - earlier
+            kept |= earlier
+        slower |= set(map(id, row)) - kept
+    remaining = [trial for trial in trials if id(trial) not in slower]
+    return [_mark_as_later(x) if id(x) in later else x for x in remaining]
+
+
+def _mark_as_later(trial: Trial) -> Trial:
+    return structs.replace(trial, cell=structs.replace(trial.cell, is_later_form=True))
+
+
+def _choose_forms(
+    row: Sequence[Trial], guide: Protocol, piloted: Sequence[Search], *, is_probed: bool
+) -> set[int]:
+    """Return the object ids of the accumulations of a row that train."""
+    first = row[0]
+    usual = [trial for trial in row if trial.cell.addition != "form"] or row
+    is_unreleased = first.cell.addition == "condition" or first.cell.is_per_node
+    if is_probed:
+        kept = []
+    elif first.protocol and is_unreleased:
+        kept = _list_close(row, guide, piloted)
+    else:
+        kept = [_find_released(usual, guide)]
+    if is_probed or first.protocol or not first.compute.parameters:
+        kept += [_find_best(usual, guide, piloted), _find_best(row, guide, piloted)]
+    return set(map(id, kept))
 
 
 def _find_guide(trial: Trial) -> Protocol:
@@ -111,26 +135,29 @@ def predict_samples(
     return search.epochs * max(growth, 1)
 
 
-def _find_released(row: Sequence[Trial]) -> Trial:
+def _find_released(row: Sequence[Trial], guide: Protocol) -> Trial:
     first = min(row, key=lambda trial: trial.compute.accumulation)
     protocol = protocols.find_for(first)
     released = protocol
     if protocol.is_recorded:
         if (earlier := protocols.find_version(protocol.keeps_choices_of)) is None:
-            return _find_best(row, protocol)
+            return _find_best(row, guide)
         released = earlier
     if not first.compute.parameters:
         return first
     if first.protocol:
         row = [trial for trial in row if trial.compute.accumulation <= 4] or row
     is_searched = all(x.tuning and searches.EPOCHS in x.tuning.chosen for x in row)
+    is_searched = is_searched and guide.takes_additions
     has_target = first.measure.targets == released.measure["target"]
     return _find_best(row, released if is_searched and has_target else None)
 
 
-def _list_close(row: Sequence[Trial], piloted: Sequence[Search]) -> list[Trial]:
+def _list_close(
+    row: Sequence[Trial], guide: Protocol, piloted: Sequence[Search]
+) -> list[Trial]:
     """Return the two best forms, or only the best if its predicted lead is clear."""
-    costs = [_predict_cost(trial, _find_guide(trial), piloted)[0] for trial in row]
+    costs = [_predict_cost(trial, guide, piloted)[0] for trial in row]
     best = sorted(range(len(row)), key=costs.__getitem__)[:2]
     limit = CLOSE_FACTOR * min(costs)
     return [row[index] for index in best if costs[index] <= limit < math.inf]

@@ -27,6 +27,14 @@ REFERENCE_RANKS, MAX_ACCUMULATION = 8, 4
 def list_released_subsets(runs: Sequence[RunMetrics]) -> list[Sequence[RunMetrics]]:
     """Return the runs of each smaller study whose FOM names these runs must keep."""
     runs = [run for run in runs if not run.trial.cell.is_per_node]
+    subsets = _list_smaller_studies(runs)
+    if any(map(is_written_group, runs)):
+        unsearched = list_unsearched_runs(runs)
+        subsets += [unsearched, *_list_smaller_studies(unsearched)]
+    return subsets
+
+
+def _list_smaller_studies(runs: Sequence[RunMetrics]) -> list[Sequence[RunMetrics]]:
     studies: list[Sequence[RunMetrics]] = [runs]
     if any(run.trial.cell.addition == "plain" for run in runs):
         studies.append(_list_named_runs(runs))
@@ -37,6 +45,44 @@ def list_released_subsets(runs: Sequence[RunMetrics]) -> list[Sequence[RunMetric
         first_version = list_first_version_runs(study)
         subsets += [first_version, list_plain_runs(first_version)]
     return subsets
+
+
+def is_written_group(run: RunMetrics) -> bool:
+    """Return whether a run of the sweep has a group size that the user has set."""
+    trial = run.trial
+    is_grouped = trial.ranks_per_worker > 1 and not trial.cell.is_per_node
+    return is_grouped and "protocol" in trial.factors
+
+
+def list_unsearched_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the runs of 0.11.0, in which written groups had default settings."""
+    former = []
+    for run in runs:
+        if not is_written_group(run):
+            former.append(run)
+        elif not run.trial.cell.is_later_form:
+            former.append(replace(run, trial=_with_default_settings(run.trial)))
+    return former
+
+
+def _with_default_settings(trial: TrialInfo) -> TrialInfo:
+    factors, origins = dict(trial.factors), dict(trial.origins)
+    count = trial.settings.get(ACCUMULATION, 1)
+    size = max(trial.ranks, REFERENCE_RANKS)
+    if origins.get("rate") in ("searched", "formula"):
+        batch = factors["problem.batch"] * trial.accumulation * size
+        factors |= {key: resolve.DIGITS_DEFAULTS[key] for key in (LR, MOMENTUM)}
+        factors |= {"optimizer.nesterov": False, REFERENCE_BATCH_KEY: batch}
+        origins["rate"] = "default"
+    if origins.get("budget") in ("searched", "formula"):
+        factors[EPOCHS] = _find_default_epochs(size, count)
+        origins["budget"] = "default"
+    return replace(trial, factors=factors, tuning=None, origins=origins)
+
+
+def _find_default_epochs(ranks: int, accumulation: int) -> float:
+    growth = ranks / REFERENCE_RANKS * round(math.sqrt(accumulation), 1)
+    return float(resolve.DIGITS_DEFAULTS[resolve.BUDGET]["epochs"] * growth)
 
 
 def _list_named_runs(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
@@ -94,8 +140,7 @@ def _with_first_settings(trial: TrialInfo) -> TrialInfo:
             FORMER.problem["batch"] // SHIPPED.problem["batch"]
         )
 
-    growth = size / REFERENCE_RANKS * round(math.sqrt(count), 1)
-    epochs = resolve.DIGITS_DEFAULTS[resolve.BUDGET]["epochs"] * growth
+    epochs = _find_default_epochs(size, count)
     has_target = factors["measure.target.loss"] == FORMER.measure["target"]["loss"]
     if record and EPOCHS in record.chosen and has_target:
         record = structs.replace(record, default={EPOCHS: epochs})

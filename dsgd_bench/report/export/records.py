@@ -37,6 +37,7 @@ from dsgd_bench.report.export.metrics import (
     ExportedMetric,
 )
 from dsgd_bench.report.export.setting_columns import (
+    APPENDED,
     LATEST,
     names_by_release,
     setting_fields,
@@ -111,6 +112,7 @@ def config_records(
             | setting_fields(run, names[LATEST])
             | _median_fields(group, *LATEST_METRICS)
             | {FieldHeading(PRINTED): answer.get(PRINTED)}
+            | setting_fields(run, names.get(APPENDED, ()))
         )
     return records
 
@@ -239,6 +241,7 @@ def _run_record(
         | {FieldHeading(*x): answer.get(x[0]) for x in RUN_ANSWER_COLUMNS.items()}
         | setting_fields(run, names[LATEST])
         | _median_fields(group, *LATEST_METRICS)
+        | setting_fields(run, names.get(APPENDED, ()))
     )
 
 

@@ -19,10 +19,17 @@ from dsgd_bench.compat import released_settings, renamed_settings
 from dsgd_bench.config import study_keys
 from dsgd_bench.report import former_names
 from dsgd_bench.report.export.fields import FieldHeading, Record
-from dsgd_bench.report.export.former_runs import list_first_version_runs
+from dsgd_bench.report.export.former_runs import (
+    is_written_group,
+    list_first_version_runs,
+    list_unsearched_runs,
+)
 
 LATEST = "latest"
 """Stands for the settings that no release in `released_settings.RELEASES` has."""
+
+APPENDED = "appended"
+"""Stands for the settings of written groups that 0.11.0 lacked; they come last."""
 
 OPTIMIZER_COLUMNS = (
     *("optimizer.scaling", "optimizer.lr", "optimizer.momentum", "optimizer.nesterov"),
@@ -34,6 +41,17 @@ OPTIMIZER_COLUMNS = (
 def names_by_release(runs: Iterable[RunMetrics]) -> dict[str, list[str]]:
     """Return the settings that were searched, or differ and have no standard column."""
     runs = list(runs)
+    columns = _names_across_optimizers(runs)
+    if not any(map(is_written_group, runs)):
+        return columns
+    names = list(chain.from_iterable(columns.values()))
+    columns = _names_across_optimizers(list_unsearched_runs(runs) or runs)
+    assigned = {*chain.from_iterable(columns.values())}
+    columns[APPENDED] = [name for name in names if name not in assigned]
+    return columns
+
+
+def _names_across_optimizers(runs: Sequence[RunMetrics]) -> dict[str, list[str]]:
     columns = _names_by_release(runs)
     by_optimizer: dict[object, list[TrialInfo]] = {}
     for trial in (run.trial for run in runs if run.trial.origins):

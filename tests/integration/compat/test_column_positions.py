@@ -1,4 +1,4 @@
-"""Released CSV columns keep their positions, because later ones are appended."""
+"""Released CSV columns keep their positions, and released FOM lines their names."""
 
 import json
 from dataclasses import replace
@@ -9,8 +9,8 @@ from dsgd_bench import report
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import environment
 from dsgd_bench.report.figures import time_breakdown
-from tests.integration.compat import released_columns
-from tests.integration.compat.released_data import NAMES, unpack
+from tests.integration.compat import released_columns, sweep_columns
+from tests.integration.compat.released_data import DATA, NAMES, unpack
 from tests.integration.compat.released_names import csv_rows
 from tests.integration.compat.test_released_names import write_data
 
@@ -57,6 +57,38 @@ def test_no_algorithm_moves_a_column(kinds, released, tmp_path):
 def test_no_sweep_moves_a_column(sweep, released, tmp_path):
     folder = released_columns.simulate(released_columns.SWEEPS[sweep], tmp_path)
     assert moved(released["sweeps"][sweep], released_columns.header(folder)) == []
+
+
+@pytest.fixture(scope="module")
+def sweep_records(tmp_path_factory):
+    """The names of `sweep_columns.SWEEPS` in each recorded release, earliest first."""
+    versions = []
+    for path in DATA.glob("sweep-columns-*.tar.xz"):
+        versions.append(path.name.split("-")[-1].removesuffix(".tar.xz"))
+    records = []
+    for version in sorted(versions, key=lambda x: tuple(map(int, x.split(".")))):
+        folder = unpack(f"sweep-columns-{version}", tmp_path_factory.mktemp("names"))
+        records.append(json.loads((folder / "names.json").read_text()))
+    return records
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+@pytest.mark.parametrize("name", sweep_columns.SWEEPS)
+def test_a_sweep_keeps_its_columns_and_fom_names(
+    name, sweep_records, tmp_path, monkeypatch
+):
+    if "--workload" in sweep_columns.SWEEPS[name]:
+        pytest.importorskip("torch", reason="a workload needs PyTorch")
+    monkeypatch.chdir(tmp_path)
+    now = sweep_columns.describe(sweep_columns.SWEEPS[name])
+    releases = [record[name] for record in sweep_records if name in record]
+    assert releases
+    header = []
+    for released in releases:  # where two disagree, the earlier one holds
+        header += [column for column in released["header"] if column not in header]
+        assert sorted(set(released["fom"]) - set(now["fom"])) == []
+    assert moved(header, now["header"]) == []
 
 
 def test_new_settings_are_appended_in_the_order_of_their_releases(released, tmp_path):
