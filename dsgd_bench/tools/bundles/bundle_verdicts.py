@@ -16,7 +16,7 @@ from dsgd_bench.report.tables.results import SPEEDUP_HEADER
 from dsgd_bench.report.tables.table import ReportTable
 
 VERDICT_FIELDS = frozenset({
-    "case", "condition", "row", "form",
+    "case", "condition", "row", "form", "printed",
     "against_reference", "more_accurate", "told", "more_repeats",
     "standing", "validity", "validity_reason",
     "hours_to_target", "sample_factor", "useful_samples_per_second", "efficiency",

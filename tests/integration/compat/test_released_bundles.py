@@ -51,6 +51,16 @@ def test_a_bundle_passes_until_a_measurement_changes(release, name, tmp_path, ca
     assert capsys.readouterr().out.count("\ndiffers: ") == 1
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("release", ["0.11.0", "0.12.0"])
+def test_a_sweep_passes_with_either_meaning_of_printed(release, tmp_path):
+    members = read_bundle(release, "sweep", tmp_path)
+    checked = check_bundle(repack(members, tmp_path / "b.tar.gz"))
+    assert checked.differences == ()
+    is_changed = any("printed" in change for change in checked.changed_verdicts)
+    assert is_changed == (release == "0.12.0")
+
+
 @pytest.mark.parametrize("name", ["sweep", "standard"])
 def test_the_bundles_of_the_shipped_studies_pass(name, tmp_path):
     path = unpack("sweep-0.8.0", tmp_path) / f"{name}.tar.gz"
