@@ -149,6 +149,7 @@ CORE_FILES = (
     CONTRACTS,
     "integration/mpi/test_all_reduce.py",
     "integration/mpi/test_fabric.py",
+    "integration/mpi/test_group_gradient.py",
     "integration/mpi/test_large_counts.py",
 )
 CORE_ALGORITHMS = (

@@ -1,5 +1,7 @@
 """The parts of each bar and the main cause of a loss, from chosen times."""
 
+import re
+
 import pytest
 
 from dsgd_bench.analysis.metrics.goodput import FailureMetrics
@@ -151,3 +153,23 @@ def test_failures_are_the_cause_if_they_cost_more_than_all_else(goodput, amount)
     winner = with_goodput(spend("sgp", compute=4.0), 0.9)
     loser = with_goodput(spend("allreduce", compute=3.0, waiting=9.0), goodput)
     assert find_amount(winner, loser) == amount
+
+
+@pytest.mark.parametrize(("waiting", "amount"), [(0.49, 25), (0.51, 51)])
+def test_a_dropped_rank_is_the_cause_if_it_makes_half_of_the_waiting(waiting, amount):
+    loser = spend("allreduce-balanced", compute=9 * (1 - waiting), waiting=9 * waiting)
+    loser = change(loser, "trial", slow=(0,), settings={"drop_stragglers": True})
+    assert find_amount(spend("sgp", compute=4.0), loser) == amount
+
+
+def test_servers_are_the_cause_of_slower_gradients():
+    loser = change(spend("odsgd", compute=8.0), "trial", servers=1)
+    assert find_amount(spend("sgp", compute=6.0), loser) == 25
+
+
+@pytest.mark.parametrize(("awaited", "is_named"), [(2, True), (1, False)])
+def test_the_straggler_is_named_only_if_the_others_waited_for_it(awaited, is_named):
+    loser = change(spend("allreduce", compute=1.0, waiting=3.0), "trial", slow=(2,))
+    loser = change(loser, "times", waited_for=awaited)
+    cause = find_cause(*single_verdict(spend("sgp", compute=1.0), loser).configs)
+    assert re.findall(r"\d+", str(cause)) == ["75", *["2"] * is_named]

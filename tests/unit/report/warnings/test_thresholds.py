@@ -14,7 +14,8 @@ from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.fabric.all_reduce_methods import TIMINGS_KEY
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.warnings.checks import CHECKS, WarningContext
+from dsgd_bench.report.warnings import overhead
+from dsgd_bench.report.warnings.checks import CHECKS, WarningContext, collect_warnings
 from dsgd_bench.spec.cell import CellSpec
 from dsgd_bench.study.pilot import record
 from tests.support.runs.known_runs import change, measured_row, with_settings
@@ -210,6 +211,8 @@ def test_k_times_the_ranks_must_save_the_root_of_k_in_steps(ranks, steps, warns)
         rows.append(change(runs, "trial", ranks=size, nodes=size))
     numbers = read_numbers(warn("unscaled-rate", *rows))
     assert numbers == ([4, ranks, 4 * 32] if warns else [])
+    scaled = [with_settings(runs, {"optimizer.reference_batch": 128}) for runs in rows]
+    assert not warn("unscaled-rate", *scaled)
 
 
 @pytest.mark.parametrize(("trials", "numbers"), [(12, []), (13, [12, 13])])
@@ -233,7 +236,8 @@ def test_a_target_is_early_below_1000_steps_above_8_ranks(
     record.write(tmp_path / "pilot" / "a.json", chosen)
     runs = with_settings(one_run(), {"problem.kind": "torch"})
     runs = change(runs, "trial", ranks=ranks, origins={"target": "pilot"})
-    assert bool(warn("early-target", runs, folder=tmp_path)) == warns
+    numbers = read_numbers(warn("early-target", runs, folder=tmp_path))
+    assert numbers == ([999, 9, 1.4, 1600] if warns else [])
 
 
 @pytest.mark.parametrize(
@@ -247,22 +251,20 @@ def test_a_period_of_two_steps_is_unsearched(every, origin, warns):
 
 
 @pytest.mark.parametrize(
-    ("hosts", "size", "kinds"),
+    ("kind", "hosts", "size", "kinds"),
     [
-        ("aabb", 1, []),
-        ("aaab", 1, ["unequal-nodes"]),
-        ("aabb", 2, []),
-        ("aaaa", 4, ["single-worker"]),
-        ("a", 1, []),
+        ("sgp", "aabb", 1, []),
+        ("sgp", "aaab", 1, ["unequal-nodes"]),
+        ("allreduce", "aaab", 1, []),
+        ("sgp", "aaaabb", 2, []),
+        ("sgp", "aaaa", 4, ["single-worker"]),
+        ("sgp", "a", 1, []),
     ],
 )
-def test_groups_need_equal_nodes_and_a_partner(hosts, size, kinds):
-    fields = {
-        "ranks": len(hosts),
-        "ranks_per_worker": size,
-        "cell": CellSpec(row="sgp"),
-    }
-    runs = with_origin(change(one_run(), "trial", **fields), hosts=list(hosts))
+def test_groups_need_equal_nodes_and_a_partner(kind, hosts, size, kinds):
+    sizes = {"ranks": len(hosts), "ranks_per_worker": size}
+    runs = change(one_run(kind), "trial", cell=CellSpec(row=kind), **sizes)
+    runs = with_origin(runs, hosts=list(hosts))
     assert [x for x in ("unequal-nodes", "single-worker") if warn(x, runs)] == kinds
 
 
@@ -340,3 +342,137 @@ def test_runs_must_share_their_machine_file(threads, warns):
     first = change(one_run("allreduce"), machine={"threads_per_rank": "1"})
     other = change(one_run(), machine={"threads_per_rank": threads})
     assert bool(warn("mixed-machines", first, other)) == warns
+
+
+def test_a_known_bug_is_counted_by_its_runs():
+    affected = with_origin(make_runs("sgp", 1.0, 1.0), known_bugs=["it hangs"])
+    assert read_numbers(warn("known-bugs", affected, one_run("allreduce"))) == [2, 3]
+
+
+def test_a_crashed_run_without_a_trace_counts_only_as_a_crash():
+    runs = make_runs("sgp", *[1.0] * 5, "crashed")
+    configs = compare_configs(group_runs(runs))
+    context = WarningContext(configs, CollectedTrials(Path("toy"), runs=runs))
+    kinds = [warning.kind for warning in collect_warnings(context)]
+    assert kinds == ["crashed", "few-repeats"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_advised"), [("measured", True), ("emulated", False)]
+)
+def test_shared_cores_distort_only_measured_gradients(mode, is_advised):
+    runs = with_settings(one_run(), {"compute.mode": mode})
+    text = warn("oversubscribed", with_origin(runs, oversubscribed=True))
+    assert ('{mode = "emulated"}' in text) == is_advised
+
+
+@pytest.mark.parametrize("platform", ["CUDA", "ROCm"])
+def test_only_amd_gpus_get_the_note_on_rocm(platform):
+    gpus = [{"ranks": 1, "mps": False, "platform": platform}]
+    runs = with_origin(one_run(), gpus=gpus)
+    assert bool(warn("rocm", runs)) == (platform == "ROCm")
+    assert not warn("shared-gpus", runs)
+
+
+def test_all_reduce_needs_nccl_also_within_its_groups():
+    runs = with_origin(
+        one_run("allreduce"),
+        gpus=[{"ranks": 1, "mps": False}] * 2,
+        gpu_collectives={"library": "nccl"},
+        gpu_group_collectives={"library": "mpi"},
+    )
+    assert warn("no-nccl", runs)
+
+
+def test_numpy_slows_neither_a_simulation_nor_a_gpu():
+    runs = with_origin(one_run(), host_kernels=["numpy"])
+    assert not warn("numpy-kernels", change(runs, fabric="virtual"))
+    gpus = [{"ranks": 1, "mps": False}]
+    assert not warn(
+        "numpy-kernels", with_origin(runs, host_kernels=["numpy"], gpus=gpus)
+    )
+
+
+@pytest.mark.parametrize(("verdict", "numbers"), [("waits", [1, 2]), ("passive", [])])
+def test_only_asynchronous_runs_need_rma_progress(verdict, numbers):
+    rows = [one_run(kind) for kind in ("adpsgd", "allreduce", "independent")]
+    rows = [change(runs, progress={"verdict": verdict}) for runs in rows]
+    assert read_numbers(warn("progress", *rows, one_run("dasgd"))) == numbers
+
+
+@pytest.mark.parametrize(
+    ("settings", "key"),
+    [
+        ({"codec": "fp16"}, "codec"),
+        ({"communication_dtype": "float16"}, "communication_dtype"),
+        ({"codec": "topk", "gamma": 0.5}, "gamma"),
+        ({"codec": "topk", "feedback": False}, "feedback"),
+        ({"codec": "topk", "feedback": True}, None),
+        ({"codec": "none", "gamma": 0.5, "feedback": False}, None),
+    ],
+)
+def test_a_divergence_names_the_setting_that_can_explain_it(settings, key):
+    runs = change(make_runs("choco", "diverged"), "trial", settings=settings)
+    keys = re.findall(r"algorithm\.(\w+)", warn("diverged", runs))
+    assert keys == ([key] if key else [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "slow", "warns"),
+    [
+        ("constant", (0,), True),
+        ("transient", (0,), True),
+        ("transient", range(4), False),
+    ],
+)
+def test_balancing_is_missed_unless_all_ranks_have_random_delays(kind, slow, warns):
+    rows = []
+    for algorithm, seconds in ("adpsgd", 1.0), ("allreduce", 2.0):
+        runs = make_runs(algorithm, seconds, factor=4.0)
+        runs = with_settings(runs, {"slowdown.kind": kind})
+        rows.append(change(runs, "trial", slow=tuple(slow)))
+    assert bool(warn("no-balanced-baseline", *rows)) == warns
+
+
+def test_the_fewest_snapshots_and_the_coarsest_resolution_are_given():
+    rows = []
+    for kind, kept, seconds in ("sgp", 4, 90.0), ("allreduce", 9, 6.0):
+        runs = make_runs(kind, seconds, resolution=3.0 if kept == 9 else 5.0)
+        budget = {"kept": kept, "requested": 40, "limited": True}
+        rows.append(with_origin(runs, snapshot_budget=budget))
+    assert read_numbers(warn("snapshot-memory", *rows)) == [2, 2, 4, 40, 3, 6, 4, 9]
+
+
+@pytest.mark.parametrize(("fraction", "percent"), [(0.049, []), (0.051, [5])])
+def test_snapshots_may_take_5_percent_of_the_time(fraction, percent):
+    spans = {"compute": 1 - fraction, "snapshot": fraction}
+    runs = change(one_run(), "times", seconds_to_target=spans)
+    text = " ".join(overhead.check_snapshot_time(compare_configs(group_runs(runs))))
+    assert read_numbers(text)[:1] == percent
+
+
+@pytest.mark.parametrize(
+    ("nics", "available", "numbers"),
+    [("01", 4, []), ("00", 4, [2, 1, 4]), ("0011", 2, []), ("0011", 3, [4, 2, 3])],
+)
+def test_ranks_may_share_a_nic_only_if_none_is_free(nics, available, numbers):
+    affinities = [{"nic": f"cxi{nic}", "nic_count": available} for nic in nics]
+    runs = with_origin(
+        change(one_run(), "trial", nodes=2),
+        gpus=[{"ranks": 1, "mps": False, "affinity": own} for own in affinities],
+        placement=placements(*["0-15"] * len(nics)),
+    )
+    assert read_numbers(warn("shared-nics", runs)) == numbers
+
+
+@pytest.mark.parametrize(
+    ("ranks", "nodes", "rate", "warns"),
+    [(2, 1, 0, True), (1, 1, 0, False), (2, 2, 0, False), (2, 1, 1e9, False)],
+)
+def test_large_messages_need_a_link_from_two_ranks_on(ranks, nodes, rate, warns):
+    settings = {"compute.parameters": 10**6, "slowdown.links.bandwidth": rate}
+    runs = with_settings(measured_row("sgp"), settings)
+    assert (
+        bool(warn("no-network", change(runs, "trial", ranks=ranks, nodes=nodes)))
+        == warns
+    )

@@ -91,12 +91,13 @@ def test_a_group_waits_for_the_slower_of_its_straggler_and_its_other_rank(
         return SimpleNamespace(seconds=lambda _: {2: own, 3: other}[rank])
 
     monkeypatch.setattr(gradient_time, "for_rank", create_times)
-    (trial,) = grouped_study(STRAGGLER).trials
+    (trial,) = grouped_study(STRAGGLER | {"compute.accumulation": 2}).trials
     group = SlowestMember(trial, 1)
     work = group.seconds(0)
     assert work == max(own, other)
     assert work * group.factor(0) == pytest.approx(slowed)
     assert work * group.mean_factor(0, 0.0, work) == pytest.approx(slowed)
+    assert work * group.factor_before_last(0, 0.0, work) == pytest.approx(slowed / 2)
 
 
 @pytest.mark.parametrize(("size", "depth"), [(3, 2), (4, 2), (5, 3)])
