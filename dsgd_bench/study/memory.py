@@ -9,11 +9,11 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import MemoryDemand
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 from dsgd_bench.study.ranks import launch
-from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
+from dsgd_bench.trial.scoring.snapshot_budget import host_demand
 
 
 def shared_demands(trials: Sequence[Trial]) -> list[MemoryDemand | None]:
-    """Return for each MPI trial the largest demand among those compared with it.
+    """Return for each MPI trial the largest host demand among those compared with it.
 
     Trials with the same ranks and budget then keep the same number of snapshots,
     whatever their algorithm and optimizer. Simulated trials get None.
@@ -21,7 +21,7 @@ def shared_demands(trials: Sequence[Trial]) -> list[MemoryDemand | None]:
     groups: dict[tuple[int, BudgetSpec], list[MemoryDemand]] = defaultdict(list)
     for trial in trials:
         if trial.network is None:
-            groups[trial.mpi_ranks, trial.budget].append(memory_demand(trial))
+            groups[trial.mpi_ranks, trial.budget].append(host_demand(trial))
     largest = {key: MemoryDemand.largest(group) for key, group in groups.items()}
     return [
         largest[trial.mpi_ranks, trial.budget] if trial.network is None else None

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from dsgd_bench.batch import job_env
@@ -10,7 +11,7 @@ from dsgd_bench.config import tuned
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import search_runs
+from dsgd_bench.study import gpu_memory, search_runs
 from dsgd_bench.study.pilot.runs import is_workload
 from dsgd_bench.study.pilot.stored_runs import RunStore
 
@@ -68,4 +69,9 @@ class PilotSetup:
         elif not is_workload(study):
             return None
         folder, machine = self.results / study.name, self.machine or Machine()
-        return RunStore(folder, ranks, machine, self.launched_ranks, self.announce)
+        check = None
+        if ranks and any(map(search_runs.needs_gpu, study.trials)):
+            check = partial(gpu_memory.check_rows, study.trials, self.announce)
+        return RunStore(
+            folder, ranks, machine, self.launched_ranks, self.announce, check
+        )

@@ -15,6 +15,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.errors import ConfigError, DsgdError, StoppedError
 from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
 from dsgd_bench.spec.trial import Study, Trial
@@ -58,6 +59,8 @@ class RunStore:
         The most ranks that this process launches; a larger run raises `RunsDueError`.
     announce : callable
         Receives a line before each round of runs.
+    check_first : callable, optional
+        Receives the trace of the pilot's first run, which then has its own round.
     """
 
     folder: Path
@@ -65,6 +68,7 @@ class RunStore:
     machine: Machine
     launched_ranks: float
     announce: Callable[[str], None]
+    check_first: Callable[[Path], None] | None = None
 
     def train(self, trials: Sequence[Trial], samples: int) -> list[Curve]:
         """Return the curves of trials on so many samples, after running the open ones.
@@ -76,6 +80,12 @@ class RunStore:
         """
         places = TrialLocator(self.folder / PILOT_RUNS)
         while due := [x for x in trials if not places.of(x).ready.exists()]:
+            if self.check_first:
+                finished = list(places.study_folder.glob("*/READY"))
+                if not finished:
+                    due = due[:1]
+                elif len(finished) == 1:
+                    self.check_first(TrialFolder(finished[0].parent).trace)
             runs, display = Study(PILOT_RUNS, self.folder, tuple(due)), SilentDisplay()
             if self.ranks and due[0].mpi_ranks > self.launched_ranks:
                 raise RunsDueError(runs, self.folder)

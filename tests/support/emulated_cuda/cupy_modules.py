@@ -44,6 +44,9 @@ class MemoryPool:
     def used_bytes(self):
         return 0
 
+    def total_bytes(self):
+        return 0
+
     def set_limit(self, size):
         pass
 
