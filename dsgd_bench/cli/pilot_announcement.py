@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from dsgd_bench.cli import sweep_costs
 from dsgd_bench.config import networks, read_study, select_ranks
 from dsgd_bench.config.cells import problem_parts, resolve, throttle
 from dsgd_bench.errors import ConfigError
@@ -51,8 +52,12 @@ def announce(
     study: Study, arguments: argparse.Namespace, setup: PilotSetup, *, is_preview: bool
 ) -> float | None:
     """Print the duration of a study that needs a pilot; return the pilot's seconds."""
-    machine = setup.machine or Machine()
     pilot = _estimate_pilot(study, setup)
+    is_planned = is_preview or arguments.nodes_of == "machine"
+    if is_planned and _has_summary(study, setup):  # the command prints it later
+        if not is_preview:
+            _announce_runs(study, setup, pilot)
+        return pilot
     total = _add_trials(pilot, study, arguments, setup)
     if is_preview and pilot is None:
         printing.print_stderr(f"{PREVIEW_NOTE}; its duration cannot be estimated here")
@@ -63,20 +68,33 @@ def announce(
             f"A pilot of about {format_roughly(pilot)} comes first; with the trials, "
             f"about {format_roughly(total)}."
         )
-    for part in problem_parts.list_unpiloted(study).values():
-        if is_workload(part) and (runs := duration.forecast(part, setup).runs):
-            printing.print_stderr(_describe_runs(runs))
-            if not (is_preview or setup.uses_mpi(part)):
-                setup.admit(pilot)
-    states_cost = setup.machine and (is_preview or arguments.nodes_of == "machine")
-    if states_cost and workload_costs.is_large_model(study, machine):
-        return pilot
+    _announce_runs(study, setup, pilot, is_preview=is_preview)
+    if _has_summary(study, setup):
+        summary = sweep_costs.announce(study, arguments, setup)
+        if summary and summary.has_advice:
+            return pilot
     may_be_long = total is None and any(map(search_runs.needs_gpu, study.trials))
     if may_be_long or (total or 0) > LONG_SECONDS:
         lines = list(_advise(study, arguments, setup, total))
         for line in ["To shorten this, add any of these:", *lines] if lines else ():
             printing.print_stderr(line)
     return pilot
+
+
+def _has_summary(study: Study, setup: PilotSetup) -> bool:
+    """Return whether `sweep_costs` estimates the command, which is not simulate."""
+    return setup.machine is not None and workload_costs.is_workload_sweep(study)
+
+
+def _announce_runs(
+    study: Study, setup: PilotSetup, seconds: float | None, *, is_preview: bool = False
+) -> None:
+    """Print the runs of a workload's pilot, and check that this host may take them."""
+    for part in problem_parts.list_unpiloted(study).values():
+        if is_workload(part) and (runs := duration.forecast(part, setup).runs):
+            printing.print_stderr(_describe_runs(runs))
+            if not (is_preview or setup.uses_mpi(part)):
+                setup.admit(seconds)
 
 
 def _describe_runs(runs: Sequence[Trial]) -> str:
@@ -105,6 +123,8 @@ def _add_trials(
     """Add the trials that the command itself runs, at their likely budgets."""
     if pilot is None or arguments.nodes_of == "machine":
         return pilot
+    if _has_summary(study, setup):
+        return sweep_costs.estimate_seconds(study, arguments, setup)
     for index, part in problem_parts.list_unpiloted(study).items():
         if is_workload(part):
             chosen = duration.forecast(part, setup).chosen

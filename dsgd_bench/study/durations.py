@@ -4,7 +4,9 @@ import math
 import statistics
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 from msgspec import structs
@@ -15,13 +17,15 @@ from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of
+from dsgd_bench.spec.forms import PROBE_STEPS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
-from dsgd_bench.study import memory, plan
+from dsgd_bench.study import memory, plan, problem_cache, transfer_time
 from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.trial.scoring.evaluation_limits import (
     BISECTION_EVALUATIONS,
     PASSES_PER_GRADIENT,
+    evaluated_held_out,
 )
 
 TIMED_CALLS, TIMING_SECONDS = 5, 0.1
@@ -42,21 +46,41 @@ TRACE_SECONDS = 0.7
 STOPPED_BUDGET = 0.6
 """Mean fraction of the budget after which a trial stops at its target."""
 
+WARM_UP_STEPS = 3
+"""Steps before the clock starts."""
+
+
+class Duration(NamedTuple):
+    """The seconds of a run on MPI, by phase; each includes its traffic."""
+
+    setup: float = 0.0
+    training: float = 0.0
+    evaluation: float = 0.0
+
+    @property
+    def total(self) -> float:
+        """The seconds of all phases."""
+        return self.setup + self.training + self.evaluation
+
 
 def estimate_trials(
     trials: Sequence[Trial], machine: Machine | None = None
 ) -> list[float | None]:
     """Return the seconds of each trial and its trace, building each problem once."""
+    machine = machine or Machine()
     order = sorted(range(len(trials)), key=lambda index: repr(trials[index].problem))
-    estimates = {index: _estimate_with_trace(trials[index], machine) for index in order}
-    return [estimates[index] for index in range(len(trials))]
-
-
-def _estimate_with_trace(trial: Trial, machine: Machine | None) -> float | None:
-    seconds = estimate_trial(trial, machine)
-    if seconds is None or trial.network is None:
-        return seconds
-    return seconds + TRACE_SECONDS
+    costs: dict[int, plan.TrialCost] = {}
+    for index in order:
+        with suppress(Exception):  # the trial reports a fault of the user's code
+            costs[index] = _estimate_cost(trials[index], machine)
+    estimates: list[float | None] = [None] * len(trials)
+    for index, cost in zip(costs, plan.apply_probes([*costs.values()]), strict=True):
+        with suppress(Exception):
+            seconds = _estimate(cost, machine, is_search=False)
+            if seconds is not None and cost.trial.network and not cost.is_omitted:
+                seconds += TRACE_SECONDS
+            estimates[index] = seconds
+    return estimates
 
 
 def estimate_trial(
@@ -66,9 +90,9 @@ def estimate_trial(
 
     A run of a search is charged its whole budget, but evaluates few models.
     """
-    first = structs.replace(trial, seed=trial.seed - trial.repeat, repeat=0)
+    machine = machine or Machine()
     try:
-        return _estimate(first, machine or Machine(), is_search=is_search)
+        return _estimate(_estimate_cost(trial, machine), machine, is_search=is_search)
     except Exception:  # noqa: BLE001 (the trial reports a fault of the user's code)
         return None
 
@@ -91,52 +115,152 @@ def estimate_gradient(trial: Trial) -> float:
     return _time_problem(_isolate_problem(trial).to_json())[0]
 
 
-def _estimate(trial: Trial, machine: Machine, *, is_search: bool) -> float | None:
-    if not can_time(trial):
-        if trial.network:
-            return None
-        return plan.estimate_cost(trial, machine=machine).seconds
-    gradient, evaluation, model_bytes = _time_problem(_isolate_problem(trial).to_json())
-    if trial.compute.mode == "measured":
-        compute = structs.replace(trial.compute, mode="emulated", seconds=gradient)
-        trial = structs.replace(trial, compute=compute)
-    cost = plan.estimate_cost(trial, machine=machine)
-    steps = trial.ranks * (cost.max_steps or 0.0)
-    if trial.measure.stop_at_target and not is_search:
-        steps *= STOPPED_BUDGET
-    computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
-    evaluating = evaluation * count_evaluations(cost, is_search=is_search)
+def _estimate_cost(trial: Trial, machine: Machine) -> plan.TrialCost:
+    """Return the cost of a trial's first repeat, with the time of its gradients."""
+    trial = structs.replace(trial, seed=trial.seed - trial.repeat, repeat=0)
+    if trial.compute.mode == "measured" and can_time(trial):
+        trial = with_gradient_seconds(trial, estimate_gradient(trial))
+    return plan.estimate_cost(trial, machine=machine)
+
+
+def _estimate(
+    cost: plan.TrialCost, machine: Machine, *, is_search: bool
+) -> float | None:
+    trial, is_timed = cost.trial, can_time(cost.trial)
     if trial.network is not None:
-        facts = ALGORITHMS[trial.algorithm.kind]
-        step = tuning_cost.estimate_step_overhead(trial.flat(), facts, model_bytes)
-        return tuning_cost.RUN_SECONDS + steps * step + computing + evaluating
-    if cost.seconds is None:
-        return None
-    cores = float(trial.mpi_ranks)
-    if trial.planned_nodes <= 1 and memory.runs_on_this_host(machine):
-        cores = min(cores, provenance.usable_cores())
-    training = max(cost.seconds - plan.TRIAL_OVERHEAD_SECONDS, computing / cores)
-    training = min(training, trial.budget.seconds or math.inf)
-    return _estimate_start(trial, machine, cores) + training + evaluating / cores
+        return _estimate_simulation(cost, is_search=is_search) if is_timed else None
+    if cost.seconds is None or not (is_timed or trial.problem.kind == "torch"):
+        return cost.seconds
+    own = split_trial(cost, machine, is_search=is_search)
+    return own.total + split_probes(cost, machine).total
 
 
-def _estimate_start(trial: Trial, machine: Machine, cores: float) -> float:
-    """Return the seconds in which a trial's ranks are launched or set up."""
+def with_gradient_seconds(trial: Trial, seconds: float) -> Trial:
+    """Return a trial whose gradients take an emulated time."""
+    compute = structs.replace(trial.compute, mode="emulated", seconds=seconds)
+    return structs.replace(trial, compute=compute)
+
+
+def _estimate_simulation(cost: plan.TrialCost, *, is_search: bool) -> float:
+    """Return the CPU time of a simulated trial and its probes."""
+    trial = cost.trained
+    gradient, evaluation, model_bytes = _time_problem(_isolate_problem(trial).to_json())
+    facts = ALGORITHMS[trial.algorithm.kind]
+    step = tuning_cost.estimate_step_overhead(trial.flat(), facts, model_bytes)
+    step += trial.ranks_per_worker * trial.compute.accumulation * gradient
+    setup = tuning_cost.RUN_SECONDS
+    if trial.problem.kind == "torch":
+        setup += problem_cache.time_build(trial, is_first=False)
+    probing = cost.probes * (setup + trial.ranks * PROBE_STEPS * step)
+    if cost.is_omitted:
+        return probing
+    training = step * _count_steps(cost, is_search=is_search)
+    evaluating = evaluation * count_evaluations(cost, is_search=is_search)
+    return probing + setup + training + evaluating
+
+
+def _count_steps(cost: plan.TrialCost, *, is_search: bool) -> float:
+    """Return the steps of all workers."""
+    steps = cost.trial.ranks * (cost.max_steps or 0.0)
+    if cost.trial.measure.stop_at_target and not is_search:
+        return STOPPED_BUDGET * steps
+    return steps
+
+
+def split_trial(
+    cost: plan.TrialCost, machine: Machine, *, is_search: bool = False
+) -> Duration:
+    """Return the duration on MPI of a trial whose cost is known, without probes."""
+    trial = cost.trained
+    if cost.is_omitted:
+        return Duration()
+    if can_time(trial):
+        gradient, evaluation, _ = _time_problem(_isolate_problem(trial).to_json())
+    else:
+        gradient = trial.compute.seconds
+        problem = plan.build_problem(trial)
+        evaluation = gradient * _count_evaluation_gradients(trial, problem)
+    cores = _count_cores(trial, machine)
+
+    training = (cost.seconds or 0.0) - cost.probe_seconds - cost.setup_seconds
+    steps = _count_steps(cost, is_search=is_search)
+    computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
+    training = min(max(training, computing / cores), trial.budget.seconds or math.inf)
+
+    setup = _estimate_setup(cost, machine)
+    if trial.problem.kind == "torch":
+        setup += WARM_UP_STEPS * training / max(cost.max_steps or 0.0, WARM_UP_STEPS)
+
+    # Only the leaders of groups evaluate.
+    evaluating = evaluation * count_evaluations(cost, is_search=is_search)
+    evaluating /= min(cores, trial.ranks)
+    return Duration(setup, training, evaluating + _estimate_averaging(cost, machine))
+
+
+def split_probes(cost: plan.TrialCost, machine: Machine) -> Duration:
+    """Return the duration of the probes that choose a trial's form."""
+    if not cost.probes:
+        return Duration()
+    training = cost.probe_seconds - cost.probes * cost.setup_seconds
+    return Duration(cost.probes * _estimate_setup(cost, machine), training)
+
+
+def _count_cores(trial: Trial, machine: Machine) -> float:
+    """Return the cores, or the GPUs, on which the ranks compute."""
+    is_local = trial.planned_nodes <= 1 and memory.runs_on_this_host(machine)
+    if is_local and trial.compute.device == "cpu":
+        return min(trial.mpi_ranks, provenance.usable_cores())
+    return trial.mpi_ranks
+
+
+def _estimate_setup(cost: plan.TrialCost, machine: Machine) -> float:
+    """Return the seconds in which a trial's ranks are launched and set up."""
+    trial = cost.trial
+    ranks_per_core = trial.mpi_ranks / _count_cores(trial, machine)
+    is_launched = not environment.is_rank() and identify_series(trial, machine) is None
     if environment.is_rank():  # it may be bound, and then sees only its own cores
-        return MPI_OVERHEAD_SECONDS
-    ranks_per_core = trial.mpi_ranks / cores
-    if identify_series(trial, machine) is not None:
-        return MPI_OVERHEAD_SECONDS * ranks_per_core
-    imports = 1 + plan.count_probes(trial) if trial.problem.kind == "torch" else 0
-    return plan.TRIAL_OVERHEAD_SECONDS + imports * TORCH_IMPORT_SECONDS * ranks_per_core
+        ranks_per_core = 1.0
+    seconds = cost.setup_seconds - plan.TRIAL_OVERHEAD_SECONDS
+    if is_launched:
+        seconds += plan.TRIAL_OVERHEAD_SECONDS
+    else:
+        seconds += MPI_OVERHEAD_SECONDS * ranks_per_core
+    if trial.problem.kind != "torch":
+        return seconds
+    building = problem_cache.time_build(trial, is_first=is_launched)
+    if is_launched:
+        building += TORCH_IMPORT_SECONDS
+    return seconds + building * ranks_per_core
+
+
+def _estimate_averaging(cost: plan.TrialCost, machine: Machine) -> float:
+    """Return the seconds of the all-reduces that give the evaluated models."""
+    trial = cost.trial
+    if trial.compute.parameters:  # snapshots have no ballast
+        return 0.0
+    if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
+        return 0.0
+    per_point = 2 if trial.measure.average_window else 1  # the iterate is averaged too
+    count = 1 + per_point * sum(_count_points(cost))  # one is only timed
+    return count * transfer_time.estimate_host_average(trial, cost.model_bytes, machine)
+
+
+def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
+    """Return the points of a trial's loss curve, and of its search for the target."""
+    trial = cost.trial
+    has_target = trial.measure.has_target or "target" in trial.origins  # or it will
+    points = cost.evaluation.intervals(trial.measure) + 1
+    bisections = BISECTION_EVALUATIONS if has_target else 0
+    if cost.snapshots and cost.snapshots.kept:  # a point needs a snapshot or the end
+        points = min(points, cost.snapshots.kept + 1)
+        bisections = min(bisections, cost.snapshots.kept + 1 - points)
+    return points, bisections
 
 
 def count_evaluations(cost: plan.TrialCost, *, is_search: bool = False) -> float:
     """Return the number of models that all ranks of a trial evaluate."""
     trial, limits = cost.trial, cost.evaluation
-    points = limits.intervals(trial.measure) + 1
-    has_target = trial.measure.has_target or "target" in trial.origins  # or it will
-    bisections = BISECTION_EVALUATIONS if has_target else 0
+    points, bisections = _count_points(cost)
     if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
         return points + bisections
     local_points = 0 if is_search else min(points, limits.local_points)
@@ -169,9 +293,16 @@ def _time_problem(encoded_trial: str) -> tuple[float, float, int]:
         if gradient < SLOW_GRADIENT_SECONDS:
             evaluation = _time_call(lambda: problem.evaluate([x], sample))
         else:
-            samples = min(problem.samples, sample or math.inf)
-            evaluation = gradient * samples / trial.rank_batch / PASSES_PER_GRADIENT
+            evaluation = gradient * _count_evaluation_gradients(trial, problem)
     return gradient, evaluation, x.nbytes
+
+
+def _count_evaluation_gradients(trial: Trial, problem: Problem) -> float:
+    """Return the number of gradients that cost as much as one evaluation."""
+    sample = trial.measure.sample
+    samples = min(problem.samples, sample or math.inf)
+    samples += evaluated_held_out(problem, sample)
+    return samples / trial.rank_batch / PASSES_PER_GRADIENT
 
 
 def time_gradient(problem: Problem, batch: int) -> float:

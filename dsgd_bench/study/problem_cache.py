@@ -1,6 +1,7 @@
 """The problem that planning inspects, of which a process holds one at a time."""
 
 import gc
+import time
 from collections.abc import Hashable
 from dataclasses import dataclass
 
@@ -20,6 +21,7 @@ class _Entry:
 
 
 _entries: list[_Entry] = []
+_build_seconds: dict[Hashable, list[float]] = {}
 
 
 def build_problem(trial: Trial) -> problems.Problem:
@@ -30,16 +32,27 @@ def build_problem(trial: Trial) -> problems.Problem:
     ConfigError
         If the problem cannot be built.
     """
-    spec = trial.problem
-    # With the inputs in the key, an edited input file is read again.
-    settings = msgspec.json.encode(spec.settings)
-    key = spec.kind, spec.dtype, settings, trial.seed, trial.inputs
+    spec, key = trial.problem, (_identify(trial), trial.seed)
     usage = Usage.in_plan(trial) if spec.kind == "torch" else None
     if not (_entries and _can_reuse(_entries[0], key, usage)):
         release()
+        started = time.monotonic()
         problem = problems.make(spec, trial.seed, usage=usage)
+        seconds = time.monotonic() - started
+        _build_seconds.setdefault(_identify(trial), []).append(seconds)
         _entries.append(_Entry(key, usage, problem))
     return _entries[0].problem
+
+
+def time_build(trial: Trial, *, is_first: bool) -> float:
+    """Return the seconds in which a process builds a trial's problem.
+
+    Its first build also imports libraries and reads files that later ones find cached.
+    """
+    if _identify(trial) not in _build_seconds:
+        build_problem(trial)
+    times = _build_seconds[_identify(trial)]
+    return times[0] if is_first else min(times)
 
 
 def release() -> None:
@@ -48,6 +61,12 @@ def release() -> None:
     _entries.clear()
     if has_module:
         gc.collect()  # a PyTorch problem is part of reference cycles
+
+
+def _identify(trial: Trial) -> Hashable:
+    """Return a key with the inputs, so that an edited input file is read again."""
+    spec = trial.problem
+    return spec.kind, spec.dtype, msgspec.json.encode(spec.settings), trial.inputs
 
 
 def _can_reuse(entry: _Entry, key: Hashable, usage: Usage | None) -> bool:

@@ -3,6 +3,8 @@
 import math
 import os
 
+from msgspec import structs
+
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch import job_env
 from dsgd_bench.fabric.base import BITS_PER_BYTE
@@ -11,7 +13,7 @@ from dsgd_bench.host.links import HostLinks
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import CPU_UPDATE, DEFAULT_PRESET, PRESETS
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import SlowdownSpec, Trial
 from dsgd_bench.study import memory
 from dsgd_bench.trace.bounds import step_time_bound
 from dsgd_bench.trial import ballast
@@ -20,7 +22,7 @@ MAX_RANKS_FOR_BOUND = 64
 """Above this size transfers count as blocking, because a bound takes O(n^2) time."""
 
 HOST_PASSES = 8
-"""Rough passes of a CPU over the ballast in a step: update, copies and averaging."""
+"""Rough passes of a CPU over the vector in a step: update, copies and averaging."""
 
 SETUP_PASSES = 360
 """The time, in such passes, to allocate and touch its vectors, and for the warm-up."""
@@ -37,15 +39,19 @@ def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> 
 
 
 def estimate_setup_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
-    """Return the seconds that ballast adds before and after a trial's steps."""
+    """Return the seconds that long vectors add before and after a trial's steps."""
     return SETUP_PASSES * _time_pass(trial, model_bytes, machine)
 
 
 def _time_pass(trial: Trial, model_bytes: int, machine: Machine) -> float:
-    """Return the seconds of a CPU's pass over the ballast; 0 if it makes none."""
+    """Return the seconds of a CPU's pass over ballast or a workload; 0 without one."""
     one_host = memory.runs_on_this_host(machine) and not machine.slurm
     is_scaled = ballast.scales_bytes(trial, one_host=one_host)
-    if is_scaled or not trial.compute.parameters or trial.compute.device != "cpu":
+    if trial.compute.parameters:
+        makes_passes = not is_scaled
+    else:
+        makes_passes = trial.problem.kind == "torch" and trial.network is None
+    if not makes_passes or trial.compute.device != "cpu":
         return 0.0
     ranks_per_core = trial.mpi_ranks / (os.cpu_count() or 1) if one_host else 1
     return BITS_PER_BYTE * model_bytes / CPU_UPDATE.rate * max(1, ranks_per_core)
@@ -59,6 +65,13 @@ def estimate_all_reduce(trial: Trial, machine: Machine) -> float:
         transfers = 2 * (1 - 1 / len(set(links.hosts)))
         seconds = max(seconds, transfers * 32 * trial.compute.parameters / links.rate)
     return seconds
+
+
+def estimate_host_average(trial: Trial, model_bytes: int, machine: Machine) -> float:
+    """Return the seconds in which the nodes average a model, without any throttle."""
+    unthrottled = structs.replace(trial, slowdown=SlowdownSpec())
+    compute = structs.replace(trial.compute, parameters=model_bytes // 4)
+    return estimate_all_reduce(structs.replace(unthrottled, compute=compute), machine)
 
 
 def count_nodes(trial: Trial, machine: Machine) -> int:

@@ -1,52 +1,73 @@
-"""The GPU-hours of a workload's sweep: its pilot, its training and its evaluation."""
+"""The cost of a workload's sweep: pilot, probes, searches, trials and confirmation."""
 
-from collections.abc import Sequence
+import math
+from collections.abc import Hashable, Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.confirmation import NEW_SEEDS
 from dsgd_bench.batch.slurm import gpus
 from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import conditions, problem_parts, resolve
-from dsgd_bench.spec.forms import LargeMessagesSpec
+from dsgd_bench.config.cells import problem_parts, resolve, throttle
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import durations, plan
+from dsgd_bench.study import contender_searches, durations, message_fit, plan
+from dsgd_bench.study.durations import Duration
 from dsgd_bench.study.pilot import calibration, duration
-from dsgd_bench.study.pilot.duration import with_seconds
 from dsgd_bench.study.pilot.runs import is_workload
 from dsgd_bench.study.pilot.setup import PilotSetup
-from dsgd_bench.trial.scoring.evaluation_limits import PASSES_PER_GRADIENT
+from dsgd_bench.trace.trials import TrialLocator
 
 ASSUMED_SECONDS = 0.1
-"""The gradient time on a GPU, which a login node cannot measure."""
+"""The gradient time if planning cannot measure it, as on a GPU."""
+
+
+class Stage(NamedTuple):
+    """Runs that follow each other: their number, seconds, and rank-seconds by phase."""
+
+    runs: int = 0
+    seconds: float = 0.0
+    rank_seconds: Duration = Duration()
+
+    @property
+    def hours(self) -> float:
+        """The hours of all ranks together."""
+        return self.rank_seconds.total / 3600
 
 
 class SweepCost(NamedTuple):
-    """The hours of all ranks together, and the runs and the trials that take them."""
+    """The stages of a sweep. The last one runs only with ``--confirm``."""
 
-    pilot: float
-    training: float
-    evaluation: float
-    pilot_runs: int
-    trials: int
+    pilot: Stage
+    probes: Stage
+    searches: Stage
+    trials: Stage
+    confirmation: Stage
 
-    @property
-    def total(self) -> float:
-        """The hours of all three parts."""
-        return self.pilot + self.training + self.evaluation
+    def total(self, *, confirms: bool) -> Stage:
+        """Return the sum of the stages that run."""
+        return add_stages(self if confirms else self[:-1])
 
 
-def is_large_model(study: Study, machine: Machine) -> bool:
-    """Return whether a sweep's workload uses GPUs, or exceeds ``[large_messages]``."""
+def add_stages(stages: Iterable[Stage]) -> Stage:
+    """Return the sum of some stages."""
+    runs, seconds, setup, training, evaluation = 0, 0.0, 0.0, 0.0, 0.0
+    for stage in stages:
+        runs += stage.runs
+        seconds += stage.seconds
+        setup += stage.rank_seconds.setup
+        training += stage.rank_seconds.training
+        evaluation += stage.rank_seconds.evaluation
+    return Stage(runs, seconds, Duration(setup, training, evaluation))
+
+
+def is_workload_sweep(study: Study) -> bool:
+    """Return whether a study is a sweep of a workload on MPI."""
     trial = study.trials[0]
-    if not (trial.origins and is_workload(study)) or trial.network:
-        return False
-    if uses_gpus(study, machine) or all(x.compute.parameters for x in study.trials):
-        return True
-    options = conditions.read_options(study.tables)
-    limit = options.parameters if options else LargeMessagesSpec().parameters
-    return plan.build_problem(trial).dimension > limit
+    is_sweep = bool(study.tables and trial.origins)
+    return is_sweep and is_workload(study) and trial.network is None
 
 
 def uses_gpus(study: Study, machine: Machine) -> bool:
@@ -55,8 +76,9 @@ def uses_gpus(study: Study, machine: Machine) -> bool:
     return has_request or any(trial.compute.device != "cpu" for trial in study.trials)
 
 
-def find_gradient_seconds(trial: Trial) -> float | None:
+def find_gradient_seconds(study: Study) -> float | None:
     """Return the emulated or the timed seconds of a gradient; None if it is unknown."""
+    trial = duration.find_plain(study)
     if trial.compute.seconds or not durations.can_time(trial):
         return trial.compute.seconds or None
     return durations.estimate_gradient(trial)
@@ -65,44 +87,110 @@ def find_gradient_seconds(trial: Trial) -> float | None:
 def estimate(
     study: Study, setup: PilotSetup, seconds: float, changes: Sequence[str] = ()
 ) -> SweepCost:
-    """Return the cost of a study with `changes`, at its sizes and a gradient time.
+    """Return the remaining cost of a study with `changes`, at a gradient time.
 
     Raises
     ------
     ConfigError
         If the changes do not suit the study.
     """
+    machine, batch = setup.machine or Machine(), duration.find_plain(study).rank_batch
+    study, pilot_runs = _forecast_pilot(study, setup, changes)
+
+    def estimate_costs(trials: Sequence[Trial]) -> list[plan.TrialCost]:
+        costs = []
+        for trial in sorted(trials, key=lambda trial: repr(trial.problem)):
+            # Another seed would build the workload again, and cost the same.
+            timed = structs.replace(trial, seed=study.trials[0].seed)
+            if not trial.compute.parameters:
+                timed = duration.with_seconds(timed, seconds * trial.rank_batch / batch)
+            costs.append(plan.estimate_cost(timed, machine=machine))
+        return plan.apply_probes(costs)
+
+    def add_runs(costs: Iterable[plan.TrialCost], repeats: int = 1) -> Stage:
+        stages = []
+        for cost in costs:
+            spent = durations.split_trial(cost, machine)
+            stages += [_build_stage(1, spent, cost.trial.mpi_ranks)] * repeats
+        return add_stages(stages)
+
+    simulated = [run for run in pilot_runs if run.network and durations.can_time(run)]
+    if simulated:
+        cpu_seconds = sum(filter(None, durations.estimate_trials(simulated)))
+        pilot = _build_stage(len(simulated), Duration(training=cpu_seconds), ranks=1)
+    else:
+        pilot = add_runs(estimate_costs(pilot_runs))
+
+    costs = estimate_costs(_list_unsettled(study, setup))
+    probes = []
+    for cost in costs:
+        spent = durations.split_probes(cost, machine)
+        probes.append(_build_stage(cost.probes, spent, cost.trial.mpi_ranks))
+    return SweepCost(
+        pilot,
+        add_stages(probes),
+        add_runs(estimate_costs(list_search_runs(costs))),
+        add_runs(cost for cost in costs if not cost.is_omitted),
+        add_runs(list_leaders(costs), NEW_SEEDS),
+    )
+
+
+def _forecast_pilot(
+    study: Study, setup: PilotSetup, changes: Sequence[str]
+) -> tuple[Study, list[Trial]]:
+    """Return a study with `changes` and its pilot's likely choices, and those runs."""
     sizes = {trial.mpi_ranks for trial in study.trials}
     tables = {key: x for key, x in study.tables.items() if key != resolve.PILOT}
     study = read_study(structs.replace(study, tables=tables), changes)
+    study = message_fit.fit_to_model(study)
     runs: list[Trial] = []
     for index, part in problem_parts.list_unpiloted(study).items():
         forecast = duration.forecast(part, setup)
         study = calibration.apply_record(study, forecast.chosen, index)
         runs += forecast.runs
-    trials = [trial for trial in study.trials if trial.mpi_ranks in sizes]
-    batch, machine = trials[0].rank_batch, setup.machine or Machine()
-
-    def estimate_hours(members: Sequence[Trial]) -> tuple[float, float]:
-        timed = [
-            x
-            if x.compute.parameters
-            else with_seconds(x, seconds * x.rank_batch / batch)
-            for x in members
-        ]
-        costs = plan.estimate_costs(structs.replace(study, trials=(*timed,)), machine)
-        training = sum((x.seconds or 0) * x.trial.mpi_ranks for x in costs)
-        passes = sum(map(_count_evaluated, costs)) / batch / PASSES_PER_GRADIENT
-        return training / 3600, passes * seconds / 3600
-
-    pilot = sum(estimate_hours(runs))
-    return SweepCost(pilot, *estimate_hours(trials), len(runs), len(trials))
+    study = throttle.with_throttle(study, setup.machine or Machine(), ())
+    trials = tuple(trial for trial in study.trials if trial.mpi_ranks in sizes)
+    return structs.replace(study, trials=trials), runs
 
 
-def _count_evaluated(cost: plan.TrialCost) -> float:
-    """Return the samples of all evaluations; a form that its probes omit has none."""
-    if cost.seconds == cost.probe_seconds:
-        return 0.0
-    sample = cost.evaluation.sample or max(cost.samples, cost.held or 0)
-    samples = min(sample, cost.samples) + min(sample, cost.held or 0)
-    return samples * durations.count_evaluations(cost)
+def _list_unsettled(study: Study, setup: PilotSetup) -> Sequence[Trial]:
+    folder = setup.results / study.name
+    if not folder.is_dir():
+        return study.trials
+    places = TrialLocator(folder)
+    return [trial for trial in study.trials if not places.of(trial).is_settled]
+
+
+def _build_stage(runs: int, spent: Duration, ranks: int) -> Stage:
+    return Stage(runs, spent.total, Duration(*(ranks * phase for phase in spent)))
+
+
+def list_search_runs(costs: Sequence[plan.TrialCost]) -> list[Trial]:
+    """Return the typical runs of the searches of the trials that will contend."""
+    contenders = {}
+    for index, cost in enumerate(costs):
+        if cost.trial.contends and not cost.is_omitted:
+            contenders[index] = cost.trained, cost.relative_time
+    return contender_searches.list_typical_runs(contenders)
+
+
+def list_leaders(costs: Sequence[plan.TrialCost]) -> list[plan.TrialCost]:
+    """Return the trials that ``--confirm`` may repeat: each condition's likely pair."""
+    largest = max((cost.trial.mpi_ranks for cost in costs), default=0)
+    conditions: dict[Hashable, dict[bool, list[plan.TrialCost]]] = {}
+    for cost in costs:
+        trial, facts = cost.trial, ALGORITHMS[cost.trial.algorithm.kind]
+        if trial.mpi_ranks == largest and not (facts.control or cost.is_omitted):
+            key = trial.cell.problem, trial.slowdown, trial.compute.parameters
+            sides = conditions.setdefault(key, {})
+            sides.setdefault(facts.is_all_reduce, []).append(cost)
+    leaders = []
+    for sides in conditions.values():
+        if len(sides) == 2:
+            leaders += [min(side, key=_predict_order) for side in sides.values()]
+    return leaders
+
+
+def _predict_order(cost: plan.TrialCost) -> tuple[float, float]:
+    """Sort by the predicted time to the target, or else by the time of the budget."""
+    return cost.relative_time or math.inf, (cost.seconds or 0.0) - cost.probe_seconds

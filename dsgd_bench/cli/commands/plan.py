@@ -46,14 +46,17 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import list_open_keys
 from dsgd_bench.study import durations, plan
 from dsgd_bench.study.form_probes import advise_probes
+from dsgd_bench.study.gpu_memory import name_row
 from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:
     from rich.table import Table
 
+    from dsgd_bench.cli.sweep_costs import Summary
+
 DESCRIPTION = """\
-Validate a study and list its trials with their estimated memory use, traffic
-and duration. Nothing is run."""
+Validate a study and print its estimated duration and memory use. For a long
+sweep of a workload, also print a cheaper command. Nothing is run."""
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -64,26 +67,50 @@ def add_parser(subparsers: Subparsers) -> None:
     add_study_arguments(command)
     add_machine_option(command)
     add_ranks_option(command, "list")
+    command.add_argument(
+        "--confirm",
+        action="store_true",
+        help="include the trials of --confirm in the cost of a workload's sweep",
+    )
+    command.add_argument(
+        "--verbose",
+        action="store_true",
+        help="also list the trials, with their settings, traffic, memory and duration",
+    )
     add_benchmark_options(command)
     command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
-    from dsgd_bench.cli import sweep_costs
+    from dsgd_bench.cli import command_pilot, sweep_costs
     from dsgd_bench.study import allocation, preparation
     from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read_study_and_machine(arguments)
     if not allocation.batch_allocation(machine):
         allocation.check_ranks_per_node(study, machine)
-    print_plan(study, machine, arguments.pilot_seconds)
-    printing.print_lines(sweep_costs.describe(study, arguments, machine))
+    setup = command_pilot.choose_setup(study, arguments, machine)
+    summary = sweep_costs.summarize(study, arguments, setup)
+    if summary and sweep_costs.emulates_gpu_gradients(study, machine):
+        study = _move_to_gpus(study)
+    print_plan(
+        study, machine, arguments.pilot_seconds, summary, verbose=arguments.verbose
+    )
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
     preparation.warn_of_shared_gpus(study, describe_site(arguments))
     return 0
+
+
+def _move_to_gpus(study: Study) -> Study:
+    """Return a study as it runs without ``--gradient-time``, but with that time."""
+    trials = []
+    for trial in study.trials:
+        compute = structs.replace(trial.compute, device="cuda")
+        trials.append(structs.replace(trial, compute=compute))
+    return structs.replace(study, trials=tuple(trials))
 
 
 TEXT_COLUMNS = ("algorithm", "slowdown", "graph")
@@ -96,7 +123,6 @@ NUMERIC_COLUMNS = (
     "messages\nper step",
     "sent\nper step",
     "memory\nper rank",
-    "seconds",
 )
 """Headings of the numeric columns."""
 
@@ -143,79 +169,123 @@ def _describe_exclusions(study: Study) -> Iterator[str]:
 
 
 def print_plan(
-    study: Study, machine: Machine | None = None, pilot_seconds: float | None = 0.0
+    study: Study,
+    machine: Machine | None = None,
+    pilot_seconds: float | None = 0.0,
+    summary: Summary | None = None,
+    *,
+    verbose: bool = True,
 ) -> None:
-    """Print the estimated cost of a study's trials, and the total with its pilot."""
-    from dsgd_bench.study.submission import gpu_estimate, submit
+    """Print the estimated cost of a study, with a table of its trials if `verbose`."""
+    from dsgd_bench.study.submission import submit
 
     main, pilots = split_alternatives(study.trials)
     study = structs.replace(study, trials=(*main, *pilots))
     costs = _time_gradients(submit.estimate_job_costs(study, machine), machine)
-    count = pluralize(len(main), "trial")
-    count += f" and {len(pilots)} of other forms in a pilot" * bool(pilots)
+    count = f"study {study.name}: {pluralize(len(main), 'trial')}"
+    if pilots:
+        count += f" and {len(pilots)} of other forms in a pilot"
     if any(map(rounds.may_be_confirmed, main)):
         count += ", then a few to confirm the advice"
+    if any(cost.memory for cost in costs):
+        lines = [f"{count}; nothing was simulated", _describe_simulation_memory(costs)]
+    elif summary:
+        total = _format_total(summary.seconds, summary.pilot_seconds)
+        lines = [f"{count}, estimated duration {total}; nothing was run"]
+        lines += [*summary.lines, *_describe_rank_memory(costs)]
+    else:
+        lines = _describe_duration(count, costs, pilot_seconds)
+        lines += _describe_rank_memory(costs)
+
     console = create_console()
-    print_unwrapped(console, _plan_table(study, costs))
+    for line in (*lines, *_list_notes(study, costs)):
+        console.print(line, soft_wrap=True)
+    if not verbose:
+        console.print("--verbose lists the trials")
+        return
+    print_unwrapped(console, _plan_table(costs))
     if any(trial.origins for trial in study.trials):
         print_unwrapped(console, _settings_table(study, costs))
         console.print(" ".join(NOTES))
-    for line in _describe_exclusions(study):
-        console.print(line, soft_wrap=True)
-    warnings = [message for cost in costs for message in _recording_warnings(cost)]
-    warnings += filter(None, map(_describe_snapshots, costs))
-    warnings += short_budget_warnings(costs)
-    for lines in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
-        for line in lines:
-            console.print(line, soft_wrap=True)
+
+
+def _list_notes(study: Study, costs: Sequence[plan.TrialCost]) -> list[str]:
+    """Return the lines on exclusions, data and evaluation, followed by warnings."""
+    from dsgd_bench.study.submission import gpu_estimate
+
+    lines = list(_describe_exclusions(study))
+    for data in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
+        lines += data
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
     notes += describe_options(study)
     if any(map(gpu_estimate.applies_to, study.trials)):
         notes.append(gpu_estimate.NOTE)
     points = max(map(_count_curve_points, costs), default=0)
     notes += [_describe_evaluation(cost, points) for cost in costs]
-    for message in dict.fromkeys([*notes, *warnings]):
-        console.print(message, soft_wrap=True)
-    largest = max((cost.memory or 0 for cost in costs), default=0)
-    if largest:
-        available = environment.available_memory()
-        of_available = (
-            "" if available is None else f" of {format_size(available)} available"
-        )
-        console.print(
-            f"memory per simulation process: at most {format_size(largest)}"
-            f"{of_available}"
-        )
-        console.print(f"{count}; nothing was simulated")
-        return
-    for line in _describe_duration(count, costs, pilot_seconds):
-        console.print(line, soft_wrap=True)
+    notes += [message for cost in costs for message in _recording_warnings(cost)]
+    notes += filter(None, map(_describe_snapshots, costs))
+    notes += short_budget_warnings(costs)
+    return [*lines, *dict.fromkeys(notes)]
+
+
+def _describe_simulation_memory(costs: Sequence[plan.TrialCost]) -> str:
+    largest = max(cost.memory or 0 for cost in costs)
+    text = f"memory per simulation process: at most {format_size(largest)}"
+    if (available := environment.available_memory()) is not None:
+        text += f" of {format_size(available)} available"
+    return text
+
+
+def _describe_rank_memory(costs: Sequence[plan.TrialCost]) -> list[str]:
+    """Return the peak memory of a rank on its host and, by algorithm, on its GPU."""
+    on_host = format_size(max(cost.memory_per_rank for cost in costs))
+    lines = [f"host memory per rank: at most {on_host}, including snapshots"]
+    peaks: dict[str, int] = {}
+    for cost in costs:
+        name = name_row(cost.trial)
+        peaks[name] = max(peaks.get(name, 0), cost.gpu_memory)
+    if any(peaks.values()):
+        rows = [f"{name} {format_size(peaks[name])}" for name in sorted(peaks)]
+        lines.append(f"GPU memory per rank, without activations: {', '.join(rows)}")
+    return lines
 
 
 def _describe_duration(
     count: str, costs: Sequence[plan.TrialCost], pilot_seconds: float | None
 ) -> list[str]:
-    """Return the last lines of a plan for MPI; `count` names its trials."""
+    """Return the first lines of a plan for MPI; `count` names its trials."""
     known = [cost.seconds for cost in costs if cost.seconds is not None]
     seconds = sum(known) + rounds.estimate_seconds((c.trial, c.seconds) for c in costs)
     total = "unknown"
     if len(known) == len(costs) and pilot_seconds is not None:
-        total = format_duration(seconds + pilot_seconds)
-        if pilot_seconds:
-            total += f" with a pilot of {format_duration(pilot_seconds)}"
+        total = _format_total(seconds + pilot_seconds, pilot_seconds)
     used = [(c.trial, (c.seconds or 0) * c.trial.mpi_ranks) for c in costs]
     core_hours = (sum(x for _, x in used) + rounds.estimate_seconds(used)) / 3600
     if len(known) == len(costs):
         total += f", {core_hours:.2f} rank-hours"
     advice = advise_probes([cost.trial for cost in costs], seconds)
-    return [*advice, f"{count}, estimated duration {total}; nothing was run"]
+    return [f"{count}, estimated duration {total}; nothing was run", *advice]
+
+
+def _format_total(seconds: float | None, pilot_seconds: float | None) -> str:
+    if seconds is None:
+        return "unknown"
+    text = format_duration(seconds)
+    if pilot_seconds:
+        text += f" with a pilot of {format_duration(pilot_seconds)}"
+    return text
 
 
 def _time_gradients(
     costs: Sequence[plan.TrialCost], machine: Machine | None
 ) -> list[plan.TrialCost]:
-    """Return the costs, with the seconds of a sweep whose gradients a CPU measures."""
-    untimed = [x.trial for x in costs if x.seconds is None and x.trial.origins]
+    """Return the costs, with the timed seconds of workloads and of measured sweeps."""
+    untimed = []
+    for cost in costs:
+        trial = cost.trial
+        is_workload = trial.problem.kind == "torch" and trial.network is None
+        if (cost.seconds is None and trial.origins) or (is_workload and trial.trains):
+            untimed.append(trial)
     estimates = durations.estimate_trials(untimed, machine)
     seconds = dict(zip(map(id, untimed), estimates, strict=True))
     return [replace(x, seconds=seconds.get(id(x.trial), x.seconds)) for x in costs]
@@ -231,15 +301,19 @@ def _describe_groups(study: Study) -> list[str]:
     ]
 
 
-def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
+def _plan_table(costs: Sequence[plan.TrialCost]) -> Table:
     """Return a table with one row per configuration and its number of repeats."""
     from rich.text import Text
 
-    table = create_table(title=f"study {study.name}", title_justify="left")
+    table = create_table(title="trials", title_justify="left")
     for heading in TEXT_COLUMNS:
         table.add_column(heading)
     has_nodes = any(cost.trial.planned_nodes for cost in costs)
-    for heading in ("nodes",) * has_nodes + NUMERIC_COLUMNS:
+    has_gpus = any(cost.gpu_memory for cost in costs)
+    headings = ["nodes"] if has_nodes else []
+    headings += NUMERIC_COLUMNS
+    headings += ["GPU memory\nper rank", "seconds"] if has_gpus else ["seconds"]
+    for heading in headings:
         table.add_column(Text(heading), justify="right")
     for (label, slowdown, ranks, model_bytes, sweep_label), group in _group_rows(costs):
         first = group[0]
@@ -257,6 +331,7 @@ def _plan_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
             "" if messages is None else f"{messages:.3g}",
             "varies" if sent is None else format_size(sent),
             format_size(first.memory_per_rank),
+            *([format_size(first.gpu_memory)] if has_gpus else []),
             "unknown" if seconds is None else f"{seconds:.1f}",
         )
     return table

@@ -141,6 +141,7 @@ def _launch_and_report(arguments: argparse.Namespace) -> int:
     allocation.check_launchable(study, machine)
     _note_mismatch(study, arguments, allocation.requested_tasks())
     print_data_assumptions(study)
+    _announce_cost(study, arguments, machine)
     study = adoption.adopt(study, arguments.results)
     if arguments.rerun_disturbed:
         study = take_recorded_rounds(study, arguments)
@@ -162,6 +163,17 @@ def _launch_and_report(arguments: argparse.Namespace) -> int:
     )
     output = OutputMode.choose(arguments)
     return report_outcome(outcome, study, mllog=arguments.mllog, output=output)
+
+
+def _announce_cost(
+    study: "Study", arguments: argparse.Namespace, machine: Machine
+) -> None:
+    """Print the cost of a workload's long sweep, unless its pilot has done so."""
+    if study.trials[0].problem.kind == "torch" and not arguments.trials:
+        from dsgd_bench.cli import command_pilot, sweep_costs
+
+        setup = command_pilot.choose_setup(study, arguments, machine)
+        sweep_costs.announce(study, arguments, setup)
 
 
 def _note_mismatch(
@@ -240,6 +252,10 @@ def _read_inputs_in_job(
     if fabric.rank == 0:
         _note_mismatch(study, arguments, node_sizes)
         print_data_assumptions(study)
+    with arguments.long_wait():
+        if fabric.rank == 0:
+            _announce_cost(study, arguments, machine)
+        fabric.barrier()
     return study, machine
 
 

@@ -1,15 +1,12 @@
 """The job of a study's largest size, if it goes on to confirm its leads."""
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from math import inf
 
-from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.confirmation import NEW_SEEDS
 from dsgd_bench.batch.groups import Submission, TrialGroup
-from dsgd_bench.slowdowns.facts import slowdown_facts
-from dsgd_bench.spec.tuning import TOLERANCE
 from dsgd_bench.study.plan import TrialCost
+from dsgd_bench.study.workload_costs import list_leaders
 
 
 def add_confirmation(
@@ -36,21 +33,6 @@ def add_confirmation(
 
 
 def _estimate_seconds(costs: Sequence[TrialCost]) -> float:
-    """Expect a lead under random delays, and wherever a rival's trial is shortest."""
-    conditions: dict[Hashable, list[TrialCost]] = {}
-    for cost in costs:
-        key = cost.trial.slowdown, cost.trial.compute.parameters
-        conditions.setdefault(key, []).append(cost)
-    total = 0.0
-    for members in conditions.values():
-        baseline = rival = inf
-        for cost in members:
-            trial = trial_info(cost.trial, "")
-            if trial.is_all_reduce:
-                baseline = min(baseline, cost.seconds or inf)
-            elif not (trial.facts and trial.facts.control):
-                rival = min(rival, cost.seconds or inf)
-        is_random = slowdown_facts(members[0].trial).random
-        if baseline + rival < inf and (is_random or (1 + TOLERANCE) * rival < baseline):
-            total += NEW_SEEDS * (baseline + rival)
-    return total
+    """Expect a lead of either side in every condition."""
+    leaders = list_leaders(costs)
+    return NEW_SEEDS * sum((x.seconds or 0.0) - x.probe_seconds for x in leaders)

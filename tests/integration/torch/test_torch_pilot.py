@@ -174,23 +174,6 @@ def test_compression_runs_on_slow_links_without_padding(study_with, slowdowns):
     assert not any(trial.compute.parameters for trial in study.trials)
 
 
-def test_the_advised_command_costs_what_the_plan_says(study_with, capsys):
-    study_with()
-    line = f"plan {SWEEP} --gradient-time 250ms --machine slurm-gpu --nodes 1,4"
-    assert dispatch.main(shlex.split(line)) == 0
-    output = capsys.readouterr().out
-    before = re.search(r"per gradient: ([\d.]+) GPU-hours", output)[1]
-    after, command = re.search(r"cuts it to ([\d.]+):\n(.*)", output).groups()
-    assert float(after) < float(before)
-    _, name, *words = shlex.split(command)
-    assert name == "submit"
-    assert words[-3:] == ["--nodes", "4", "--probe-forms"]
-    assert dispatch.main(["plan", *words]) == 0
-    output = capsys.readouterr().out
-    assert f"per gradient: {after} GPU-hours" in output
-    assert "cuts it" not in output
-
-
 def test_the_local_queue_gets_a_job_for_the_pilot_too(study_with, monkeypatch):
     study_with()
     monkeypatch.setattr(

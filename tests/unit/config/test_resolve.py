@@ -101,7 +101,8 @@ def test_a_written_key_precedes_the_pilot():
 @pytest.mark.usefixtures("no_figures")
 def test_the_plan_and_the_report_show_the_applied_rate(capsys, tmp_path):
     changes = [*CELL, "study.ranks=2", "optimizer.lr=0.2", "study.budget.steps=4"]
-    assert dispatch.main(["plan", "sweep", *(f"--set={x}" for x in changes)]) == 0
+    options = [f"--set={change}" for change in changes]
+    assert dispatch.main(["plan", "sweep", "--verbose", *options]) == 0
     results = simulate(read_study("sweep", changes), results=tmp_path, progress=False)
     table = applied_settings.build_table(results.report.studies[0])
     for text in capsys.readouterr().out, repr(table):

@@ -1,12 +1,17 @@
 """The announced duration of trials."""
 
+from dataclasses import replace
+
 import pytest
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.config import networks, read_study
-from dsgd_bench.study import durations, plan
+from dsgd_bench.spec.machine import LinksSpec, Machine
+from dsgd_bench.spec.memory import SnapshotBudget
+from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.study import durations, plan, problem_cache
 
 
 def test_a_simulated_trial_is_charged_for_its_trace_and_a_pilots_run_is_not():
@@ -66,17 +71,49 @@ def test_ranks_that_share_a_core_set_up_one_after_another(monkeypatch):
     assert estimates[2] == pytest.approx(estimates[8] + waiting)
 
 
-def test_each_launch_of_a_pytorch_trial_imports_pytorch(monkeypatch):
-    changes = "axes.algorithms=['sgp']", "axes.slowdowns=['1Gbit']", "forms.probe=true"
-    trials = read_study("sweep", (*changes, "study.ranks=2")).trials
-    trial = next(x for x in trials if x.algorithm.kind == "osgp")
-    cost = plan.estimate_cost(trial)
-    monkeypatch.setattr(plan, "estimate_cost", lambda *_, **__: cost)
-    monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 9640))
+def estimate_workload(monkeypatch, kind, *changes, build=0.0, bandwidth=1e9):
+    """Return the phases of a trial of 1M parameters on two hosts, with 4 snapshots."""
+    changes = (
+        *(f"algorithm.kind={kind}", "slowdown.kind=none", "study.ranks=2"),
+        *("measure.snapshots=4", "study.budget.steps=100", *changes),
+    )
+    (trial,) = read_study("sweep", changes).trials
+    machine = Machine(launcher=("srun",), links=LinksSpec(bandwidth=bandwidth))
+    cost = plan.estimate_cost(trial, machine=machine)
+    workload = structs.replace(trial, problem=ProblemSpec("torch"))
+    snapshots = SnapshotBudget(kept=4, requested=4)
+    cost = replace(cost, trial=workload, model_bytes=4_000_000, snapshots=snapshots)
+    monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 4_000_000))
     monkeypatch.setattr(durations, "can_time", lambda _: True)
-    monkeypatch.setattr(durations.provenance, "usable_cores", lambda: 2)
-    trial = structs.replace(trial, problem=structs.replace(trial.problem, kind="torch"))
-    launches = 1 + plan.count_probes(trial)
-    assert launches > 1
-    expected = cost.seconds + launches * durations.TORCH_IMPORT_SECONDS
-    assert durations.estimate_trial(trial) == pytest.approx(expected)
+    monkeypatch.setattr(problem_cache, "time_build", lambda *_, **__: build)
+    return durations.split_trial(cost, machine)
+
+
+def test_a_launch_imports_pytorch_builds_the_workload_and_warms_up(monkeypatch):
+    spent = estimate_workload(monkeypatch, "allreduce", build=30.0)
+    launch = plan.TRIAL_OVERHEAD_SECONDS + durations.TORCH_IMPORT_SECONDS
+    assert spent.setup == pytest.approx(launch + 30.0 + 3 * spent.training / 100)
+
+
+@pytest.mark.parametrize(
+    ("kind", "window", "all_reduces"),
+    [("sgp", 0.0, 1 + 5), ("sgp", 0.1, 1 + 2 * 5), ("allreduce", 0.1, 0)],
+)
+def test_an_evaluation_averages_replicas_that_differ(
+    monkeypatch, kind, window, all_reduces
+):
+    spent = estimate_workload(monkeypatch, kind, f"measure.average_window={window}")
+    # Each of two hosts sends one model of 32 Mbit per all-reduce.
+    assert spent.evaluation == pytest.approx(all_reduces * 0.032)
+
+
+def test_the_slowdowns_of_a_row_share_its_probes():
+    def count_probes(*slowdowns):
+        changes = "axes.algorithms=['sgp']", f"axes.slowdowns={list(slowdowns)}"
+        study = read_study(
+            "sweep", (*changes, "forms.contenders=true", "study.ranks=2")
+        )
+        costs = plan.estimate_costs(study)
+        return sum(x.probes for x in costs if x.trial.algorithm.kind == "sgp")
+
+    assert count_probes("delays") == count_probes("none", "2x", "delays") == 1

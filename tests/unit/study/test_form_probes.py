@@ -147,5 +147,5 @@ def test_only_new_copies_probe_and_a_long_plan_names_the_option(tmp_path, capsys
     for study, count in ([copy], 6), (["sweep", "--probe-forms"], 6), (["sweep"], 26):
         assert dispatch.main(["plan", *study, *size, *part]) == 0
         printed = capsys.readouterr().out
-        assert f"\n{count} trials" in printed
+        assert f": {count} trials" in printed
         assert ("--probe-forms" in printed) == (count == 26)
