@@ -16,7 +16,10 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.host import environment
 from dsgd_bench.io import input_files, printing
+from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import join_first
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.registry import user_arguments
 from dsgd_bench.spec.input_file import InputFile
@@ -30,6 +33,10 @@ DIRECTORY_WORDS = frozenset(
 )
 """A plug-in setting with one of these words in its name may name a directory."""
 
+MAX_LISTED_FILES = 5
+
+_noted: set[tuple[Path, str]] = set()
+"""The directories and hashes of whose added files this process has warned."""
 
 _submitted: dict[Path, Sequence[Trial]] = {}
 """The store and the trials of the enclosing `as_submitted`, if any."""
@@ -102,12 +109,13 @@ def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
 def resolve(text: str, trial: Trial) -> Path | None:
     """Return the existing path that `text` names, or None.
 
-    A relative path is looked up in the working directory, then beside the trial's
-    plug-ins, which may open it relative to their ``__file__``.
+    A relative path is looked up where a plug-in has changed to, in the working
+    directory, and beside the plug-ins, which may open it relative to ``__file__``.
     """
     path = Path(os.path.expanduser(text))  # noqa: PTH111 (Path's raises for "~word")
     locations = (Path(source.place) for source in trial.sources.values())
     folders = [
+        *loader.list_working_folders(trial.sources),
         Path(),
         *(location.parent for location in locations if location.is_absolute()),
     ]
@@ -119,6 +127,15 @@ def names_input(setting: str, text: str, trial: Trial) -> bool:
     """Return whether one of the `candidate_paths` is an input, hashed or not."""
     path = resolve(text, trial)
     return path is not None and _is_input(setting, text, path)
+
+
+def watch_directories(trial: Trial) -> None:
+    """Have the caches recorded that the user's code writes into its input folders."""
+    for section, setting, text in candidate_paths(trial) if trial.sources else ():
+        path = resolve(input_files.apply_redirects(text), trial)
+        is_folder = section == "problem" and path and path.is_dir()
+        if path and is_folder and _is_input(setting, text, path):
+            input_files.watch(text, path)
 
 
 def copy_path(store: Path, file: InputFile) -> Path:
@@ -145,18 +162,57 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
     store = next(iter(_submitted), store)  # a pilot's runs are in other folders
     for file in trial.inputs:
         path, copy = resolve(file.path, trial), copy_path(store, file)
-        if path and _has_hash(path, file.sha256):
-            _check_reading(trial, file, path)
-            continue
-        if not _has_hash(copy, file.sha256):
-            change = "has changed" if path else "was removed"
+        found = _find_content(trial, file, [path, copy] if path else [copy])
+        if found is None:
             raise ConfigError(
-                f"the input file {file.path} {change} after the study was read: "
+                f"the input file {file.path} {_describe_change(file, path)}: "
                 "restore it, or run or submit the study again to use the new content"
             )
-        _check_reading(trial, file, copy)
-        copies[file.path] = str(copy.absolute())
+        _check_reading(trial, file, found)
+        if found == copy:
+            copies[file.path] = str(copy.absolute())
+        if trial.sources and file.section == "problem" and found.is_dir():
+            input_files.watch(file.path, found)
     return copies
+
+
+def _find_content(trial: Trial, file: InputFile, paths: Sequence[Path]) -> Path | None:
+    """Return the first path with an input's content, or else with further files.
+
+    The user's code may write caches at any time, which must not end its sweep.
+    """
+    for path in paths:
+        if _has_hash(path, file.sha256):
+            return path
+    for path in reversed(paths) if trial.sources and file.section == "problem" else ():
+        with suppress(OSError):
+            if path.is_dir() and (added := input_files.find_added(path, file.sha256)):
+                _note_additions(path, file.sha256, added)
+                return path
+    return None
+
+
+def _note_additions(path: Path, sha256: str, added: Sequence[str]) -> None:
+    if (path, sha256) not in _noted and not environment.launcher_rank():
+        _noted.add((path, sha256))
+        printing.print_stderr(
+            f"dsgd-bench: warning: {path} has new files ({_list_files(added)}), which "
+            "are taken for caches: if they are data, run or submit the study again"
+        )
+
+
+def _describe_change(file: InputFile, path: Path | None) -> str:
+    if path is None:
+        return "was removed after the study was read"
+    names = []
+    with suppress(OSError):
+        names = input_files.list_changed(path, file.sha256) if path.is_dir() else []
+    listed = f" ({_list_files(names)})" if names else ""
+    return f"has changed after the study was read{listed}"
+
+
+def _list_files(names: Sequence[str]) -> str:
+    return printable(join_first(names, MAX_LISTED_FILES))
 
 
 def _check_reading(trial: Trial, file: InputFile, path: Path) -> None:

@@ -40,9 +40,16 @@ def pin_references(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -
     ConfigError
         If a plug-in or file is missing or invalid.
     """
+    return _pin(value, folder, key, {})
+
+
+def _pin(
+    value: Any, folder: Path | None, key: tuple[str, ...], places: dict[str, str]
+) -> Any:
+    """Pin a value; `places` collects the file of each pinned name in [problem]."""
     if isinstance(value, dict):
         return {
-            name: pin_references(item, folder, (*key, name))
+            name: _pin(item, folder, (*key, name), places)
             for name, item in value.items()
         }
     if not isinstance(value, list | str):
@@ -53,7 +60,7 @@ def pin_references(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -
     if isinstance(value, list):
         if last in table_files.LAYOUTS:
             table_files.check_rows(value, ".".join(key))
-        return [pin_references(item, folder, key) for item in value]
+        return [_pin(item, folder, key, places) for item in value]
     if last in table_files.LAYOUTS:
         return table_files.resolve(value, folder, ".".join(key))
     registry = REGISTRIES.get(last, GRAPHS if key[0] == "algorithm" else None)
@@ -61,6 +68,13 @@ def pin_references(value: Any, folder: Path | None, key: tuple[str, ...] = ()) -
         name = resolve_name(registry, value, folder)
         if last in REGISTRIES and name != value:
             REGISTRIES[last][name]  # the lookup rejects an invalid plug-in
+        if key[0] == "problem" and name != value and loader.is_trusted(name):
+            place = loader.location_of(name)
+            if places.setdefault(name, place) != place:
+                raise ConfigError(
+                    f"{places[name]} and {place} have the same code, so their trials "
+                    "cannot be told apart: add a comment to one of them"
+                )
     except ConfigError as error:
         raise ConfigError(f"{'.'.join(key)}: {error}") from None
     return name

@@ -9,12 +9,14 @@ import hashlib
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from dsgd_bench.io import input_caches
 from dsgd_bench.io.trial_folder import JOB, LOCK
 
 MAX_HASHED_BYTES = 4 * 2**30
@@ -27,10 +29,22 @@ is still recognized by its file names and a sample of their content."""
 TIMESTAMP_RESOLUTION_SECONDS = 2.0
 """Two writes within this time may leave a file with the same timestamps."""
 
+MAX_HASHED_CACHE_BYTES = 2**28
+"""A larger cache is recognized by its size alone."""
+
+TRIED_ADDITIONS = 64
+"""Most points in time from which `find_added` assumes that files were added."""
+
 _TRIAL_FOLDER = re.compile(r"[0-9a-f]{12}")
 
 _copies: dict[str, str] = {}
 """Maps a path as written in the study to the copy that this process reads instead."""
+
+_watched: dict[str, Path] = {}
+"""Maps a path as written in the study to a directory that may get caches."""
+
+_members: dict[str, dict[str, str]] = {}
+"""The hash of a directory that this process has read -> the hashes of its files."""
 
 
 class TooManyFilesError(OSError):
@@ -70,6 +84,8 @@ def change_key(path: Path) -> tuple[int, ...]:
 def member_files(path: Path) -> list[Path]:
     """Return the regular files of an input: the file itself, or those in a directory.
 
+    A workload's caches are left out.
+
     Raises
     ------
     OSError
@@ -77,7 +93,9 @@ def member_files(path: Path) -> list[Path]:
     """
     if not path.is_dir():
         return [path] if path.is_file() else []
-    files = list(islice(_walk(path, set()), MAX_DIRECTORY_FILES + 1))
+    caches = input_caches.read(path)
+    data = (file for file in _walk(path, set()) if not _is_cache(file, caches))
+    files = list(islice(data, MAX_DIRECTORY_FILES + 1))
     if len(files) > MAX_DIRECTORY_FILES:
         raise TooManyFilesError(f"it has more than {MAX_DIRECTORY_FILES} files")
     return files
@@ -98,19 +116,102 @@ def content_hash(path: Path, *, is_limited: bool = True) -> str:
     OSError
         If it cannot be read, or is a directory with too many files.
     """
+    hashes = _hash_members(path, is_limited=is_limited)
+    if not path.is_dir():
+        return "".join(hashes.values())
+    sha256 = _combine(hashes)
+    _members[sha256] = hashes
+    return sha256
+
+
+def list_changed(directory: Path, sha256: str) -> list[str]:
+    """Return the files that differ from when a directory had this hash.
+
+    If this process never saw that content, the file that was modified last is returned.
+    """
+    hashes = _hash_members(directory)
+    if (earlier := _members.get(sha256)) is None:
+        return _sort_by_age(directory, hashes)[0][-1:]
+    return sorted({name for name, _ in hashes.items() ^ earlier.items()})
+
+
+def find_added(directory: Path, sha256: str) -> list[str]:
+    """Return the files without which a directory has this hash, or an empty list.
+
+    Added files are the newest, and they follow a gap in the modification times.
+    """
+    hashes = _hash_members(directory)
+    if (earlier := _members.get(sha256)) is not None:
+        is_intact = earlier.items() <= hashes.items()
+        return sorted(hashes.keys() - earlier.keys()) if is_intact else []
+    names, times = _sort_by_age(directory, hashes)
+    cuts = sorted(range(1, len(names)), key=lambda k: times[k - 1] - times[k])
+    for cut in cuts[:TRIED_ADDITIONS]:
+        added = set(names[cut:])
+        if _combine({x: hashes[x] for x in hashes if x not in added}) == sha256:
+            return sorted(added)
+    return []
+
+
+def watch(text: str, directory: Path) -> None:
+    """Let `recording_caches` observe the directory that a setting names as `text`."""
+    _watched[text] = directory.absolute()
+
+
+@contextmanager
+def recording_caches(settings: Mapping[str, Any]) -> Iterator[None]:
+    """Record the files that the block adds to the watched directories in `settings`."""
+    before = {}
+    for text, directory in _watched.items():
+        if repr(text) in repr(settings):
+            with suppress(OSError):
+                before[directory] = set(member_files(directory))
+    try:
+        yield
+    finally:
+        for directory, files in before.items():
+            with suppress(OSError):
+                added = sorted(set(member_files(directory)) - files)
+                input_caches.add(directory, {x: _sign_cache(x) for x in added})
+
+
+def _is_cache(file: Path, recorded: Mapping[Path, set[str]]) -> bool:
+    if file in recorded:
+        return _sign_cache(file) in recorded[file]
+    return input_caches.KNOWN_CACHE.fullmatch(file.name) is not None
+
+
+def _sign_cache(file: Path) -> str:
+    size = file.stat().st_size
+    if size > MAX_HASHED_CACHE_BYTES:
+        return str(size)
+    return _file_hash(file, change_key(file))
+
+
+def _hash_members(path: Path, *, is_limited: bool = True) -> dict[str, str]:
+    """Return the hash of each of the `member_files`, by its relative path."""
     files = member_files(path)
     nbytes = sum(file.stat().st_size for file in files)
     too_large = is_limited and nbytes > MAX_HASHED_BYTES
-    hashes = [
-        _metadata_hash(file) if too_large else _file_hash(file, change_key(file))
+    return {
+        str(file.relative_to(path)): (
+            _metadata_hash(file) if too_large else _file_hash(file, change_key(file))
+        )
         for file in files
-    ]
-    if not path.is_dir():
-        return "".join(hashes)
+    }
+
+
+def _combine(hashes: Mapping[str, str]) -> str:
     digest = hashlib.sha256()
-    for file, file_hash in zip(files, hashes, strict=True):
-        digest.update(os.fsencode(f"{file.relative_to(path)}\0{file_hash}\0"))
+    for name, file_hash in hashes.items():
+        digest.update(os.fsencode(f"{name}\0{file_hash}\0"))
     return digest.hexdigest()
+
+
+def _sort_by_age(directory: Path, names: Iterable[str]) -> tuple[list[str], list[int]]:
+    """Return the names of files, the oldest first, and their modification times."""
+    pairs = sorted(((directory / name).stat().st_mtime_ns, name) for name in names)
+    return [name for _, name in pairs], [modified for modified, _ in pairs]
 
 
 def _walk(directory: Path, visited: set[Path]) -> Iterator[Path]:

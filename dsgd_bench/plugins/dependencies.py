@@ -1,7 +1,8 @@
 """Discovery of the user's modules that a plug-in imports, without importing them.
 
 Import statements are followed statically. Libraries are left out: the standard library,
-dsgd_bench, and installed packages other than the plug-in's own.
+dsgd_bench, and installed packages other than the plug-in's own. `project` records the
+modules that a plug-in loads in other ways.
 """
 
 import ast
@@ -9,9 +10,10 @@ import hashlib
 import importlib.util
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from importlib.machinery import PathFinder
+from functools import cache
+from importlib.machinery import ModuleSpec, PathFinder
 from itertools import islice
 from pathlib import Path
 
@@ -20,24 +22,78 @@ INSTALL_DIRECTORIES = frozenset({"site-packages", "dist-packages"})
 MAX_INSTALLED_FILES = 200
 """An installed package with more Python files is a library, even a plug-in's own."""
 
+EMPTY_HASH = hashlib.sha256().hexdigest()
+"""The hash of an empty ``__init__.py``, which adds nothing to a plug-in."""
+
+GENERATED_PREFIXES = (".cache", ".triton", "torchinductor", "_remote_module_")
+"""Beginnings of the names of folders and files in which libraries generate code."""
+
+_LIBRARY_FOLDERS = (f"{Path(os.__file__).parent}/", f"{Path(__file__).parents[1]}/")
+"""The standard library and dsgd_bench."""
+
+
+def is_user_file(file: str) -> bool:
+    """Return whether a module's file or folder is the user's, and not a library's."""
+    parts = file.split("/")
+    if file.startswith(_LIBRARY_FOLDERS) or not INSTALL_DIRECTORIES.isdisjoint(parts):
+        return False
+    if any(part.startswith(GENERATED_PREFIXES) for part in parts):
+        return False
+    for entry in sys.path:  # as after pip install --target
+        top = file.removeprefix(f"{entry}/").partition("/")[0]
+        if top and top in _list_installed(entry):
+            return False
+    return True
+
+
+@cache
+def _list_installed(folder: str) -> set[str]:
+    """Return the files and packages that an installer has put into a folder."""
+    names = set()
+    with suppress(OSError, TypeError):
+        for record in Path(folder).glob("*.dist-info/RECORD"):
+            for line in record.read_text(errors="replace").splitlines():
+                names.add(line.partition(",")[0].partition("/")[0])
+    return names
+
+
+def find_spec(name: str, path: Sequence[str] | None = None) -> ModuleSpec | None:
+    """Ask Python's finders for a module, whether it is loaded or not.
+
+    `path` is the parent package's, or replaces `sys.path` for a top-level module.
+    """
+    for finder in sys.meta_path:
+        is_project = type(finder).__module__ == f"{__package__}.project"
+        if hasattr(finder, "find_spec") and not is_project:
+            takes_path = finder is PathFinder or "." in name
+            if spec := finder.find_spec(name, path if takes_path else None):
+                return spec
+    return None
+
+
+def locate(spec: ModuleSpec | None) -> list[str]:
+    """Return the real path of a module's file, or a namespace package's folders."""
+    if spec is None:
+        return []
+    places = [spec.origin] if spec.has_location else spec.submodule_search_locations
+    return list(dict.fromkeys(os.path.realpath(str(x)) for x in places or ()))
+
 
 def extra_folder(location: str) -> Path | None:
     """Return the folder of a plug-in's file, whose modules it may import."""
     return Path(location).parent if location.endswith(".py") else None
 
 
-def find_module(name: str, extra: Path | None = None) -> Path | None:
+def find_module(name: str, plugin: str = "") -> Path | None:
     """Return the file of a module, or the directory of a namespace package.
 
-    The folder `extra` is searched after `sys.path`.
+    If `plugin` is the path of a file, its folder is searched first.
     """
     top, *parts = name.split(".")
     try:
-        spec = importlib.util.find_spec(top)
+        spec = _find_beside(top, plugin) or importlib.util.find_spec(top)
     except (ImportError, ValueError):
         return None
-    if spec is None and extra is not None:
-        spec = PathFinder.find_spec(top, [str(extra)])
     if spec is None:
         return None
     folders = [Path(folder) for folder in spec.submodule_search_locations or ()]
@@ -52,6 +108,25 @@ def find_module(name: str, extra: Path | None = None) -> Path | None:
         folders = [folder / part for folder in folders if (folder / part).is_dir()]
         path = path or next(iter(folders), None)
     return path
+
+
+def _find_beside(top: str, plugin: str) -> ModuleSpec | None:
+    """Return a top-level module if ``python PLUGIN`` would take it from that folder."""
+    if (folder := extra_folder(plugin)) is None:
+        return None
+    beside = PathFinder.find_spec(top, [str(folder)])
+    if beside is None or (beside.origin == plugin and find_spec(top)):
+        return None  # a plug-in's file may have the name of a library that it imports
+    found = find_spec(top, [str(folder), *sys.path])
+    return found if found and found.origin == beside.origin else None
+
+
+def read_module(path: Path) -> str | None:
+    """Return the source in a module's file; None if it cannot be read."""
+    try:
+        return importlib.util.decode_source(path.read_bytes())
+    except (OSError, SyntaxError, ValueError):
+        return None
 
 
 def module_hash(path: Path | None) -> str:
@@ -78,7 +153,6 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
     is_file = location.endswith(".py")
     own_package = "" if is_file else location.partition(".")[0]
     pending = list(_imported_names(text, "")) if is_file else [location]
-    extra = extra_folder(location)
     modules: dict[str, Path] = {}
     seen: set[str] = set()
     is_user_package: dict[str, bool] = {}
@@ -86,12 +160,12 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
         name = pending.pop()
         top = name.partition(".")[0]
         if top not in is_user_package:
-            is_user_package[top] = _is_user_package(top, own_package, extra)
+            is_user_package[top] = _is_user_package(top, own_package, location)
         if name in seen or not is_user_package[top]:
             continue
         seen.add(name)
         pending.append(name.rpartition(".")[0] or name)
-        path = find_module(name, extra)
+        path = find_module(name, location)
         if path is not None and path.suffix == ".py":
             modules[name] = path
             package = name if path.name == "__init__.py" else name.rpartition(".")[0]
@@ -100,10 +174,12 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
     return dict(sorted(modules.items()))
 
 
-def _is_user_package(top: str, own_package: str, extra: Path | None) -> bool:
-    if top in ("", "dsgd_bench", "__main__") or top in sys.stdlib_module_names:
+def _is_user_package(top: str, own_package: str, plugin: str) -> bool:
+    if top in ("", "dsgd_bench", "__main__"):
         return False
-    path = find_module(top, extra)
+    if top in sys.stdlib_module_names:
+        return _find_beside(top, plugin) is not None
+    path = find_module(top, plugin)
     if path is None:
         return False
     if INSTALL_DIRECTORIES.isdisjoint(path.parts):

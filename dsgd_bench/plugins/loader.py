@@ -5,9 +5,9 @@ A study refers to a plug-in as ``mine.py:my_sgd``. A trial uses the pinned name
 result, editing the file yields new trials, every rank runs the same source on any host,
 and a trial can be repeated from its trace alone.
 
-A module in a package is imported normally, because it may need the rest of its package,
-and its source is compared with the copy in the trial. The hash also covers the user's
-modules that the plug-in imports, and the trial stores those beside its file too.
+The hash also covers the user's modules that the plug-in imports, and the trial stores
+them too. `pin` finds those of import statements, and `add_built_modules` adds those
+that building a problem has loaded. The code runs in a `project.Project`.
 
 Code is loaded only after `pin`, `trust` or `trust_if_unchanged` has allowed it. Reading
 results never calls these functions.
@@ -20,16 +20,19 @@ import re
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from functools import cache
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.io import user_text
+from dsgd_bench.plugins.cpu_mask import preserve_cpu_mask
 from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.spec.source import HASH_DIGITS, PINNED_NAME_PATTERN, PluginSource
+
+if TYPE_CHECKING:
+    from dsgd_bench.plugins.project import Project
 
 REFERENCE = re.compile(
     r"(?P<place>[^:]+\.(?i:py)|[A-Za-z_][\w.]*):(?P<name>[A-Za-z_]\w*)(?P<more>:.*)?"
@@ -43,6 +46,17 @@ _trusted_sources: dict[str, PluginSource] = {}
 
 _frozen_sources: dict[str, PluginSource] = {}
 """Sources that take the place of their files, by the file's absolute path."""
+
+_projects: dict[str, "Project"] = {}
+"""The context of each plug-in that has run in this process, by hash."""
+
+_modules: dict["Project", ModuleType] = {}
+"""The module that defines each of them."""
+
+_builds: dict[str, set[bytes]] = {}
+"""Hash of a source that was read from disk -> the problems whose modules it covers."""
+
+_NO_PROJECT = nullcontext()
 
 
 def is_reference(text: str) -> bool:
@@ -95,7 +109,68 @@ def pin(reference: str, folder: Path | None = None) -> str:
     source = _current_source(location, folder)
     digest = source_digest(source)
     _trusted_sources[digest] = source
+    if source.place not in _frozen_sources:
+        _builds[digest] = set()
+        _forget_outdated(source, digest)
     return f"{name}@{digest}{arguments}"
+
+
+def needs_build(digest: str, problem: bytes) -> bool:
+    """Return whether a problem may load modules that a plug-in's hash lacks.
+
+    A source from a trial or a job is complete, and is never compared with the files.
+    """
+    return digest in _builds and problem not in _builds[digest]
+
+
+def add_built_modules(digest: str, problems: Iterable[bytes]) -> str:
+    """Return a plug-in's hash with the modules that building `problems` has loaded."""
+    from dsgd_bench.plugins.stored_modules import add_modules
+
+    _builds[digest].update(problems)
+    project = _find_project(digest)
+    built = {name: x.path for name, x in project.loaded.items() if x.is_built}
+    source = add_modules(_trusted_sources[digest], built)
+    complete = source_digest(source)
+    _trusted_sources[complete], _builds[complete] = source, _builds[digest]
+    _projects[complete] = project  # a module may fail if it is executed twice
+    return complete
+
+
+def running(name: str) -> AbstractContextManager[None]:
+    """Return the context for calls of a plug-in; it has no effect for other names.
+
+    Names that share one execution of a file get the same object.
+    """
+    if is_reference(name):
+        name = pin(name)
+    return _find_project(_digest_of(name)) if is_trusted(name) else _NO_PROJECT
+
+
+def building(name: str) -> AbstractContextManager[None]:
+    """Return the context in which a plug-in builds its model and data."""
+    if is_reference(name):
+        name = pin(name)
+    if not is_trusted(name):
+        return _NO_PROJECT
+    return _find_project(_digest_of(name)).building()
+
+
+def list_working_folders(digests: Iterable[str]) -> list[Path]:
+    """Return the directories to which loaded plug-ins have changed."""
+    projects = (_projects[digest] for digest in digests if digest in _projects)
+    return [Path(x.working_folder) for x in projects if x.working_folder]
+
+
+def list_unhashed(sources: Mapping[str, PluginSource]) -> list[str]:
+    """Return the user's modules that plug-ins have loaded, but their hashes lack."""
+    from dsgd_bench.plugins.stored_modules import select_unhashed
+
+    names: set[str] = set()
+    for digest in sources.keys() & _projects.keys():
+        paths = {name: x.path for name, x in _projects[digest].loaded.items()}
+        names.update(select_unhashed(sources[digest], paths))
+    return sorted(names)
 
 
 def source_digest(source: PluginSource) -> str:
@@ -190,51 +265,68 @@ def _digest_of(name: str) -> str:
     return name.partition("@")[2]
 
 
+def _find_project(digest: str) -> "Project":
+    from dsgd_bench.plugins.project import Project  # few ranks need it
+
+    if digest not in _projects:
+        source = _trusted_sources[digest]
+        if not sys.modules.keys().isdisjoint((source.place, *(source.imports or ()))):
+            _evict_edited(source.place, source.text)
+        _projects[digest] = Project(source)
+    return _projects[digest]
+
+
+def _forget_outdated(source: PluginSource, digest: str) -> None:
+    """Let a plug-in load anew if a module that its hash lacks may now be another."""
+    from dsgd_bench.plugins import reloading
+
+    project = _projects.get(digest)
+    if project and project.source.place == source.place and not project.is_outdated():
+        return
+    for earlier in _projects.values():
+        if earlier.source.place == source.place:
+            # A registry imports its entries only when it is executed.
+            reloading.evict(earlier.list_shared_unscanned())
+    _projects.pop(digest, None)
+
+
 def _current_source(location: str, folder: Path | None) -> PluginSource:
     """Return a plug-in as it is on disk, and evict outdated modules that it imports."""
-    from dsgd_bench.plugins.dependencies import module_hash
-    from dsgd_bench.plugins.siblings import read_siblings
+    from dsgd_bench.plugins.stored_modules import add_modules
 
     file = _read_file_source(location, folder) if location.endswith(".py") else None
-    if file and file.place in _frozen_sources:
-        return _frozen_sources[file.place]
+    if frozen := _frozen_sources.get(file.place if file else location):
+        return frozen
     modules = (
         _evict_edited(file.place, file.text) if file else _evict_edited(location, "")
     )
-    source = file or _read_module_source(location)
-    imports = {
-        name: module_hash(path)
-        for name, path in modules.items()
-        if name != location and path.stat().st_size  # an empty __init__.py adds nothing
-    }
-    try:
-        siblings = read_siblings(file.place, modules) if file else {}
-    except (OSError, SyntaxError, ValueError) as error:
-        raise ConfigError(
-            f"a module that {location} imports cannot be read "
-            f"({describe_exception(error)}): save it as UTF-8 text"
-        ) from None
-    return PluginSource(source.place, source.text, imports, siblings)
+    return add_modules(file or _read_module_source(location), modules)
 
 
 def _check_imports(source: PluginSource) -> None:
-    """Reject imported modules that differ from those the study was read with.
+    """Reject modules that are not stored, and differ from those of the study.
 
     A module that is missing on this host is accepted; the plug-in fails later if it
     imports that module.
     """
-    from dsgd_bench.plugins.dependencies import extra_folder, find_module, module_hash
-    from dsgd_bench.plugins.siblings import list_names
+    from dsgd_bench.plugins.dependencies import find_module, module_hash
+    from dsgd_bench.plugins.stored_modules import locate_stored
 
-    extra, siblings = extra_folder(source.place), list_names(source)
+    stored = locate_stored(source)
     for name, expected in (source.imports or {}).items():
-        if name in siblings:
+        if name in stored:
             continue
-        if module_hash(find_module(name, extra)) not in ("", expected):
+        if module_hash(find_module(name, source.place)) not in ("", expected):
             raise ConfigError(
                 f"{source.place} imports the module {name}, which has changed since "
                 "the study was read: restore that version, or run the study again"
             )
+    is_installed = not source.place.endswith(".py") and source.place not in stored
+    if is_installed and _read_source_text(source.place) != source.text:
+        raise ConfigError(
+            f"the module {source.place} differs from the version with which the study "
+            "was read: install the same version for every rank"
+        )
 
 
 def _evict_edited(location: str, text: str) -> dict[str, Path]:
@@ -292,39 +384,33 @@ def _read_module_source(module_name: str) -> PluginSource:
     return PluginSource(module_name, _read_source_text(spec.origin))
 
 
-@cache
 def _import_source(digest: str) -> ModuleType:
     """Return the module for a source hash, executing it once per process."""
-    source = _trusted_sources[digest]
-    if source.imports:
+    project = _find_project(digest)
+    if project not in _modules:
+        source = project.source
         _check_imports(source)
-    if not sys.modules.keys().isdisjoint((source.place, *(source.imports or ()))):
-        _evict_edited(source.place, source.text)
-    if source.place.endswith(".py"):
-        return _execute_source(source, f"dsgd_bench_own_{digest}")
-    if _read_source_text(source.place) != source.text:
-        raise ConfigError(
-            f"the module {source.place} differs from the version with which the study "
-            "was read: install the same version for every rank"
-        )
-    try:
-        return importlib.import_module(source.place)
-    except Exception as error:  # user code may raise anything
-        raise _plugin_error(source.place, error) from error
+        try:
+            with preserve_cpu_mask(), project.building():
+                if source.place.endswith(".py"):
+                    module = _execute_file(project, f"dsgd_bench_own_{digest}")
+                else:
+                    module = importlib.import_module(source.place)
+        except (Exception, SystemExit) as error:  # user code may raise anything
+            del _projects[digest]
+            raise _plugin_error(source.place, error) from error
+        _modules[project] = module
+    return _modules[project]
 
 
-def _execute_source(source: PluginSource, name: str) -> ModuleType:
-    """Execute a plug-in's file as a new module."""
-    from dsgd_bench.plugins import siblings
-
-    module = ModuleType(name)
+def _execute_file(project: "Project", name: str) -> ModuleType:
+    module = sys.modules[name] = ModuleType(name)  # classes look up their module there
     module.__package__ = ""
-    if source.siblings:
-        vars(module)["__builtins__"] = siblings.SiblingImporter(source, name).builtins
     try:
-        siblings.execute(module, source.place, source.text)
-    except (Exception, SystemExit) as error:  # user code may raise anything
-        raise _plugin_error(source.place, error) from error
+        project.execute(module, project.source.place, project.source.text)
+    except BaseException:
+        del sys.modules[name]
+        raise
     return module
 
 
@@ -344,14 +430,11 @@ def _remedy(location: str, error: BaseException) -> str:
     """Return advice on how to fix an error in a plug-in."""
     if not location.endswith(".py") or not isinstance(error, ImportError):
         return "fix the error"
-    folder, top = Path(location).parent, (error.name or "").partition(".")[0]
-    if not top and "relative import" in str(error):
+    if not error.name and "relative import" in str(error):
         return (
             "a plug-in file is not loaded as part of a package; refer to it as "
             "'package.module:name'"
         )
-    if top and (folder / f"{top}.py").is_file() and top in sys.modules:
-        return f"{top}.py is hidden by an installed module of that name; rename it"
     return "fix the error"
 
 

@@ -4,11 +4,11 @@ import importlib.util
 import os
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from dsgd_bench.plugins.dependencies import module_hash
+from dsgd_bench.plugins.dependencies import locate, module_hash
 
 _hashes: dict[str, str] = {}
 """Module name -> hash of the source that an import of it returns in this process."""
@@ -20,6 +20,7 @@ def evict_edited(modules: Mapping[str, Path]) -> None:
     If one was edited, all of them are evicted with their packages, because they hold
     references to each other. Otherwise they are left alone and keep their state.
     """
+    modules = {name: x for name, x in modules.items() if not _is_namesake(name, x)}
     current = {name: module_hash(path) for name, path in modules.items()}
     edited = [
         name for name in current if _is_edited(name, modules[name], current[name])
@@ -31,10 +32,30 @@ def evict_edited(modules: Mapping[str, Path]) -> None:
         # Bytecode is validated by size and whole seconds, which a quick edit can keep.
         with suppress(OSError, NotImplementedError):
             Path(importlib.util.cache_from_source(str(modules[name]))).unlink()
-    packages = {name.partition(".")[0] for name in current}
+    evict(current)
+
+
+def evict(names: Iterable[str]) -> None:
+    """Remove the packages of these modules from `sys.modules`."""
+    packages = {name.partition(".")[0] for name in names}
     for name in list(sys.modules):
         if name.partition(".")[0] in packages:
             del sys.modules[name]
+
+
+def note_loaded(name: str, path: Path) -> None:
+    """Record that this process is importing a module's current source."""
+    _hashes[name] = module_hash(path)
+
+
+def _is_namesake(name: str, path: Path) -> bool:
+    """Return whether the process has loaded another package under a module's name."""
+    package = sys.modules.get(name.partition(".")[0])
+    if package is None:
+        return False
+    places = locate(getattr(package, "__spec__", None))
+    roots = (place.removesuffix("/__init__.py") for place in places)
+    return not any(path.resolve().is_relative_to(root) for root in roots)
 
 
 def _is_edited(name: str, path: Path, current_hash: str) -> bool:

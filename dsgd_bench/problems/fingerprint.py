@@ -56,7 +56,7 @@ def first_difference(left: Fingerprint, right: Fingerprint) -> str:
 
 
 def summaries_match(
-    lefts: Sequence[list[float]], rights: Sequence[list[float]]
+    lefts: Sequence[Sequence[float]], rights: Sequence[Sequence[float]]
 ) -> bool:
     """Return whether two lists of summaries are equal, up to rounding."""
     return len(lefts) == len(rights) and all(

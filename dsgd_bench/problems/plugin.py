@@ -60,8 +60,10 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Problem]:
                 f"problem {name} runs only on the CPU: remove compute.device"
             )
         available = {"seed": seed, "dtype": dtype}
-        with seeded(seed), user_errors(f"problem {name}"):
-            instance = build(**settings, **{key: available[key] for key in declared})
+        # The registry keeps this function, also after an edit of a loaded module.
+        create = loader.load(name) if loader.is_trusted(name) else build
+        with seeded(seed), user_errors(f"problem {name}"), loader.building(name):
+            instance = create(**settings, **{key: available[key] for key in declared})
             return PluginProblem(name, instance, parse_dtype(dtype))
 
     return problem

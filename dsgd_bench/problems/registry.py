@@ -7,6 +7,7 @@ from typing import Any
 from dsgd_bench.arrays import HOST, Device
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
+from dsgd_bench.plugins.cpu_mask import preserve_cpu_mask
 from dsgd_bench.plugins.registry import Registry
 from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem
 from dsgd_bench.problems.plugin import adapt_plugin
@@ -132,6 +133,7 @@ def make_for(trial: Trial, device: Device = HOST) -> Problem:
     return make(trial.problem, trial.seed, device=device, usage=Usage.in_trial(trial))
 
 
+@preserve_cpu_mask()
 def make(
     spec: ProblemSpec, seed: int, *, device: Device = HOST, usage: Usage | None = None
 ) -> Problem:
@@ -167,7 +169,8 @@ def make(
     own = dict(input_files.apply_redirects(own))
     if spec.kind == "torch":
         own["usage"] = usage
-    return PROBLEMS[spec.kind](**own, dtype=spec.dtype, seed=seed, device=device)
+    with input_files.recording_caches(spec.settings):
+        return PROBLEMS[spec.kind](**own, dtype=spec.dtype, seed=seed, device=device)
 
 
 def _suggestion(name: str, known: Mapping[str, object]) -> str:

@@ -27,6 +27,8 @@ VOLATILE_KEYS = (
     "metric_name",  # likewise
     "mixed_precision",  # follows from compute.precision and the GPU model
     "workload_caveats",  # has its own warning
+    "sample_fingerprint",  # likewise
+    "unhashed_modules",  # likewise
     "snapshot_budget",  # has its own warning
     "bare_traffic",  # measured before each run
     "gradient_cpu_seconds",  # measured for each run

@@ -102,7 +102,7 @@ def lock_folder(folder: Path) -> Iterator[bool]:
             return
         released = threading.Event()
         heartbeat = threading.Thread(
-            target=_refresh_lease, args=(folder, released), daemon=True
+            target=_refresh_lease, args=(folder.absolute(), released), daemon=True
         )
         heartbeat.start()
         try:
@@ -286,6 +286,7 @@ def _is_other_process_running(pid: int) -> bool:
 
 
 def _refresh_lease(folder: Path, released: threading.Event) -> None:
+    """Touch a lease; `folder` is absolute, as a workload may change the directory."""
     while not released.wait(HEARTBEAT_SECONDS):
         with suppress(OSError):
             os.utime(folder / LEASE)

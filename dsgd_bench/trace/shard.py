@@ -148,6 +148,7 @@ class ShardWriter:
         self.segment_rows: list[SegmentRow] = []
         self.markers: NDArray[np.float64] | None = None
         self._ended = threading.Event()
+        self._metadata = metadata
         if self._rank:
             metadata = metadata.without_tables()
         with self._translate_errors():
@@ -225,6 +226,14 @@ class ShardWriter:
             self._rows[written:] = rows[:count]
             self._flush()
             del rows[:count]
+
+    def add_provenance(self, values: Mapping[str, Any]) -> None:
+        """Add values that are known only after the training; all ranks give them."""
+        if self._rank == 0:
+            metadata = self._metadata
+            metadata = replace(metadata, provenance={**metadata.provenance, **values})
+            with self._translate_errors():
+                self._file.attrs["facts"] = json.dumps(metadata.to_dict())
 
     def finish(
         self,

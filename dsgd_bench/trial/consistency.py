@@ -1,7 +1,8 @@
 """Consistency of plug-ins across processes: same data, initial model and graph."""
 
+import hashlib
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -19,6 +20,9 @@ from dsgd_bench.problems.fingerprint import (
     first_difference,
     summaries_match,
 )
+from dsgd_bench.problems.plugin import PluginProblem
+from dsgd_bench.problems.registry import runs_users_torch_code
+from dsgd_bench.spec.samples import SampleFingerprint
 from dsgd_bench.spec.trial import Trial
 
 REMEDY = (
@@ -26,16 +30,6 @@ REMEDY = (
     "inside the plug-in's class or function, and do not depend on the clock, the host "
     "or the order of a set"
 )
-
-UNEQUAL_SAMPLES = (
-    "The workload returns different samples each time it is built, so ranks and "
-    "algorithms do not see the same training or validation data. Sort any set or file "
-    "listing, seed your own random number generators, and draw from the global ones "
-    "only inside the workload's function."
-)
-
-_earlier_samples: dict[bytes, Sequence[list[float]]] = {}
-"""Problem and seed -> the first samples of its first trial in this process."""
 
 Fingerprints = dict[str, Fingerprint]
 """Subject of an error message, such as ``"problem Line@3fa2c17b"`` -> fingerprint."""
@@ -87,18 +81,31 @@ def check_ranks_agree(trial: Trial, problem: Problem, fabric: Fabric) -> None:
         raise ConfigError(message)
 
 
-def compare_samples(
+def fingerprint_samples(
     trial: Trial, problem: Problem, gather: Callable[[Any], list[Any]]
-) -> list[str]:
-    """Return a warning if a workload's samples differ between ranks or trials.
+) -> SampleFingerprint | None:
+    """Return the fingerprint of a problem that the user's code builds; collective.
 
-    This is collective. A difference is not an error, because other processors may
-    decode or resize an image differently.
+    Ranks that differ are not an error, because other processors may decode or resize
+    an image differently.
     """
-    own = extras_of(problem).first_samples
-    key = msgspec.json.encode((trial.problem, trial.inputs, trial.seed))
-    earlier = _earlier_samples.setdefault(key, own)
-    for samples in gather(own):
-        if earlier and samples and not summaries_match(earlier, samples):
-            return [UNEQUAL_SAMPLES]
-    return []
+    spec = trial.problem
+    if not (loader.is_pinned(spec.kind) or runs_users_torch_code(spec)):
+        return None
+    identity = [spec.kind, spec.settings, spec.dtype, trial.seed]
+    identity += [file.sha256 for file in trial.inputs if file.section == "problem"]
+    summaries = [[0.0, float(problem.samples), float(problem.dimension)]]
+    if isinstance(problem, PluginProblem):  # its samples show only in gradients
+        identity.append(spec.batch)
+        with problem.preserve_state():
+            summaries += fingerprint(problem, spec.batch)["data"]
+    else:
+        summaries += extras_of(problem).first_samples
+        identity.append(len(summaries) > 1)  # a benchmark reads none
+    ranks = gather(summaries)
+    return SampleFingerprint(
+        hashlib.sha256(msgspec.json.encode(identity, order="sorted")).hexdigest()[:16],
+        problem.dimension,
+        [(norm, first, second) for norm, first, second in ranks[0]],
+        ranks_differ=not all(summaries_match(ranks[0], other) for other in ranks),
+    )

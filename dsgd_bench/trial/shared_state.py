@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from dsgd_bench import trace
 from dsgd_bench.problems import Problem
+from dsgd_bench.spec.samples import SampleFingerprint
 from dsgd_bench.trial.gradient_batching import GradientBatcher
 from dsgd_bench.trial.gradient_time import GradientTimes
 
@@ -37,6 +38,8 @@ class SharedState(Struct, frozen=True):
         Evaluates models during the trial; without it ranks evaluate as on MPI.
     saver : ModelSaver, optional
         Receives the models of an evaluation per epoch.
+    samples : list of SampleFingerprint or None
+        The problem's fingerprint, once the first rank has taken it.
     """
 
     problem: Problem
@@ -46,6 +49,7 @@ class SharedState(Struct, frozen=True):
     batcher: GradientBatcher | None = None
     live: "LiveEvaluation | None" = None
     saver: "ModelSaver | None" = None
+    samples: list[SampleFingerprint | None] = []
 
     def times(self, rank: int) -> GradientTimes | None:
         """Return a rank's replayed gradient times, or None to use the trial's own."""

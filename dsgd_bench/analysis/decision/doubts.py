@@ -18,6 +18,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     undisturbed_fraction,
 )
 from dsgd_bench.analysis.probe_checks import ProbeFault
+from dsgd_bench.analysis.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
 from dsgd_bench.spec.own_batch import list_replaced_keys
@@ -52,6 +53,7 @@ class DoubtKind(Enum):
     DIVERGED = "{} diverged at an untuned learning rate"
     UNSTABLE = "runs of {} diverged"
     REVISED = "{} was faster with its earlier settings"
+    UNEQUAL_SAMPLES = "trials of one seed trained on different samples"
     LEGACY = "the times use the legacy definition, which is biased"
 
 
@@ -123,10 +125,7 @@ def find_doubts(
     if no_winner is not NoWinner.UNLIKE_JOBS:  # their times are not comparable anyway
         doubts += _find_disturbed(rivals, seconds)
 
-    names: dict[DoubtKind, list[str]] = {}
-    for config in configs:
-        if any(run.trial.id in invalid for run in config.group.runs):
-            names.setdefault(DoubtKind.INVALID, []).append(config.name)
+    names = _find_faulty_runs(configs, invalid)
     if no_winner is None:
         for config in rivals:
             if _may_have_faster_form(config, probe_faults, seconds):
@@ -138,6 +137,19 @@ def find_doubts(
     for kind, affected in names.items():
         doubts.append(Doubt(kind, tuple(dict.fromkeys(affected))))
     return tuple(doubts)
+
+
+def _find_faulty_runs(
+    configs: Sequence[ConfigSummary], invalid: Collection[str]
+) -> dict[DoubtKind, list[str]]:
+    """Return the doubts that hold with or without a winner, and their rows."""
+    names: dict[DoubtKind, list[str]] = {}
+    for config in configs:
+        if any(run.trial.id in invalid for run in config.group.runs):
+            names.setdefault(DoubtKind.INVALID, []).append(config.name)
+    if have_unequal_samples(run for config in configs for run in config.group.runs):
+        names[DoubtKind.UNEQUAL_SAMPLES] = []
+    return names
 
 
 def _find_disturbed(rivals: Sequence[ConfigSummary], seconds: float) -> list[Doubt]:

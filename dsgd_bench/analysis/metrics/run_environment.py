@@ -14,6 +14,7 @@ from dsgd_bench.host.affinity import Affinity
 from dsgd_bench.host.placement import RankPlacement
 from dsgd_bench.host.provenance_lookup import find_value
 from dsgd_bench.spec.memory import SnapshotBudget
+from dsgd_bench.spec.samples import SampleFingerprint
 
 
 class GpuSharing(msgspec.Struct, frozen=True):
@@ -75,6 +76,10 @@ class RunEnvironment(msgspec.Struct, frozen=True):
         Number of snapshots that each rank could keep; None if it is not recorded.
     workload_caveats : list of str
         Warnings about the losses, the metric or the data of a PyTorch workload.
+    sample_fingerprint : SampleFingerprint or None
+        The samples of a user's problem; None in traces before format 17.
+    unhashed_modules : list of str
+        The user's modules that the run has loaded, but its trial id does not cover.
     """
 
     oversubscribed: bool = False
@@ -90,6 +95,8 @@ class RunEnvironment(msgspec.Struct, frozen=True):
     host_kernels: list[str] = []
     snapshot_budget: SnapshotBudget | None = None
     workload_caveats: list[str] = []
+    sample_fingerprint: SampleFingerprint | None = None
+    unhashed_modules: list[str] = []
 
     @property
     def gpu_libraries(self) -> list[GpuCollectives]:

@@ -35,14 +35,14 @@ class BackendFlags:
     deterministic: bool = True
 
 
-_overrides: dict[str, dict[str, Any]] = {}
-"""The fields of `BackendFlags` that each user's file sets, by the file's hash."""
+_overrides: dict[object, dict[str, Any]] = {}
+"""The fields of `BackendFlags` that each user's file sets, by the file's project."""
 
 
 def load_recording_flags(name: str) -> Any:
     """Return `loader.load` of a name, and record the flags that its import sets."""
-    digest = _find_digest(name)
-    if digest in _overrides:
+    project = loader.running(name)
+    if project in _overrides:
         return loader.load(name)
     earlier, defaults = _read_flags(), BackendFlags(_find_script_matmul())
     overrides = {}
@@ -54,16 +54,16 @@ def load_recording_flags(name: str) -> Any:
                 overrides[key] = value
     finally:
         _write_flags(replace(earlier, **overrides))
-    _overrides[digest] = overrides
+    _overrides[project] = overrides
     return loaded
 
 
 def configure_flags(precision: str, name: str) -> None:
     """Set the flags for ``compute.precision`` and for any user's function `name`."""
     overrides = {}
-    if digest := _find_digest(name):
+    if ":" in name or loader.is_pinned(name):
         load_recording_flags(name)
-        overrides = _overrides[digest]
+        overrides = _overrides[loader.running(name)]
     flags = BackendFlags(_find_script_matmul())
     if precision == "tf32":
         flags = BackendFlags(flags.matmul or "high", cudnn_tf32=True)
@@ -75,12 +75,6 @@ def allow_tf32(allowed: bool) -> None:
     _find_script_matmul()
     matmul = "high" if allowed else "highest"
     _write_flags(replace(_read_flags(), matmul=matmul, cudnn_tf32=allowed))
-
-
-def _find_digest(name: str) -> str:
-    """Return the hash of the file that a name refers to; empty for a built-in name."""
-    pinned = loader.pin(name) if ":" in name else name
-    return pinned.partition("@")[2]
 
 
 @cache  # later calls would see the values that this module has written

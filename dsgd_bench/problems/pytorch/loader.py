@@ -57,7 +57,8 @@ def build_module(
         )
     seed_generators(seed)
     try:
-        module = build(**passed, **(arguments or {}))
+        with loader.building(name):
+            module = build(**passed, **(arguments or {}))
     except Exception as error:  # it is the user's code
         raise ConfigError(
             f"problem setting module = {name!r} failed with "

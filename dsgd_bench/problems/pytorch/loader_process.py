@@ -71,6 +71,7 @@ def _build_reader() -> Reader:
     except (EOFError, pickle.UnpicklingError):  # the rank has died
         os._exit(1)
     workload, code = source()
+    code.project.__enter__()  # for good: pickling a batch looks up its classes
     torch.set_num_threads(1)
     workload = replace(workload, model=torch.nn.Identity(), loss=None, metric=None)
     placement = ModulePlacement(TorchContext(HOST), dtype)

@@ -23,6 +23,7 @@ class UserCode:
 
     def __init__(self, name: str, file: str, key: str = "workload") -> None:
         self._name, self._file, self._key = name, file, key
+        self.project = loader.running(name)
 
     def error(self, fault: str, remedy: str) -> ConfigError:
         """Return an error that names the workload."""
@@ -34,9 +35,10 @@ class UserCode:
     def running(
         self, activity: Callable[[], str], remedy: str = "fix the error"
     ) -> Iterator[None]:
-        """Turn an exception into a `ConfigError` with the activity and the line."""
+        """Enter the workload's project; turn an exception into a `ConfigError`."""
         try:
-            yield
+            with self.project:
+                yield
         except (DsgdError, MemoryError, torch.cuda.OutOfMemoryError):
             raise
         except (Exception, SystemExit) as error:

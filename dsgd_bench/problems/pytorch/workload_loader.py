@@ -10,6 +10,7 @@ import numpy as np
 import torch
 from torch.utils.data import DataLoader, IterableDataset
 
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.arguments import WORKLOAD_ARGUMENTS, find_workload
 from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
 from dsgd_bench.problems.pytorch.user_code import UserCode
@@ -42,7 +43,7 @@ def build_workload(
     available = dict(zip(WORKLOAD_ARGUMENTS, (seed, dtype), strict=True))
     passed = {key: value for key, value in available.items() if key in declared}
     seed_generators(seed)
-    with code.running(lambda: "building the workload"):
+    with loader.building(name), code.running(lambda: "building the workload"):
         workload = _as_workload(function(**arguments, **passed), code)
     _check_model(workload.model, name, code)
     _check_dataset(workload.train, "train", code)

@@ -61,6 +61,7 @@ from dsgd_bench.report.warnings import (
     requests,
     resources,
     tuning,
+    workload,
 )
 from dsgd_bench.report.warnings import gpus as gpu_warnings
 from dsgd_bench.trace import pending
@@ -860,6 +861,8 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "copied": check_duplicates,
     "unreadable": check_unreadable,
     KNOWN_FAULT: _adapt_check(corrections.check_known_faults, "runs"),
+    "unequal-samples": _adapt_check(workload.check_samples, "runs"),
+    "unhashed-modules": _adapt_check(workload.check_unhashed_modules, "runs"),
     "left-out": _adapt_check(requests.check_left_out, "collected"),
     "unreached-rate": _adapt_check(requests.check_link_rates, "runs"),
     "missing": check_missing,

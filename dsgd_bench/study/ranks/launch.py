@@ -76,6 +76,9 @@ exchange with two neighbors takes 2.0 times the serialization time instead of 1.
 (`dsgd-bench bench links`).
 """
 
+BINDING_VARIABLES = ("OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY")
+"""With these, OpenMP puts the threads of all unbound ranks on the same first cores."""
+
 NON_RDMA_TRANSPORTS = {
     "tcp",
     "self",
@@ -163,7 +166,8 @@ def launcher_environment(
     In order of decreasing precedence, it consists of the machine file's variables, the
     thread counts, `inherited` (by default this process's environment), and the
     defaults that this module chooses for the MPI library. Variables that a sweep
-    unsets are removed, whatever their source.
+    unsets are removed, whatever their source. A plain ``mpiexec`` does not inherit
+    `BINDING_VARIABLES`.
 
     Raises
     ------
@@ -173,6 +177,8 @@ def launcher_environment(
     inherited = step.nested_launch_variables(
         os.environ if inherited is None else inherited
     )
+    if not has_custom_launcher(machine):
+        inherited = {k: v for k, v in inherited.items() if k not in BINDING_VARIABLES}
     launcher, env = _resolve_launcher(machine, python), machine.default_env
     # mpiexec may not be the first argument: a wrapper may start it on another host.
     executable = next(

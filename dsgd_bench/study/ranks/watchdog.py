@@ -102,6 +102,7 @@ class Watchdog:
         self.heartbeat_file, self.last_resort = heartbeat_file, True
         self._seconds, self._name = seconds, name
         self._progress, self._abort = progress, abort
+        self._folder = Path.cwd()  # a workload may change it while it runs
         self._exited = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
 
@@ -141,7 +142,7 @@ class Watchdog:
             faulthandler.cancel_dump_traceback_later()
         if path := self.heartbeat_file:  # read once, since another thread may reset it
             with suppress(OSError):  # the folder may not be mounted on this host
-                os.utime(path)
+                os.utime(self._folder / path)
 
     def _watch(self) -> None:
         stall_timer = StallTimer()

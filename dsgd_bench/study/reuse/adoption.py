@@ -8,6 +8,7 @@ from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.reuse import (
     benchmark_models,
+    model_sizes,
     moved_data,
     unhashed_imports,
     unhashed_results,
@@ -40,7 +41,7 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
     Raises
     ------
     ConfigError
-        If the results come from other images; see `image_record`.
+        If the results come from other images, or from a model of another size.
     TraceError
         If the record is damaged.
     """
@@ -49,6 +50,7 @@ def adopt(study: Study, results: Path, *, record: bool = True) -> Study:
     has_records = creates_records or os.path.lexists(folder)
     with lock_records(folder) if record and has_records else nullcontext():
         study = _recognize(study, EarlierResults(folder, may_write=record))
+    model_sizes.check(study, folder)
     moved_data.warn_of_restarts(study, folder)
     return study
 

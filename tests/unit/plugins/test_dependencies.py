@@ -9,7 +9,7 @@ from msgspec import structs
 import dsgd_bench as db
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.plugins import loader, reloading
+from dsgd_bench.plugins import loader, reloading, stored_modules
 from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -26,7 +26,7 @@ def user_package(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(reloading, "_hashes", {})
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
-    loader._import_source.cache_clear()
+    monkeypatch.setattr(loader, "_projects", {})
     Path("lab").mkdir()
     Path("lab/__init__.py").touch()
     Path("lab/middle.py").write_text("from .helper import VALUE")
@@ -63,7 +63,16 @@ def test_libraries_and_unrelated_modules_do_not_change_the_name():
     )
 
 
-def test_an_import_that_differs_on_a_rank_is_rejected():
+def test_a_package_runs_as_it_was_pinned():
+    Path("lab/main.py").write_text(IMPORTS[0])
+    name = loader.pin("lab.main:f")
+    Path("lab/helper.py").write_text("VALUE = 2")
+    Path("lab/main.py").unlink()
+    assert loader.load(name)() == 1
+
+
+def test_an_import_that_is_too_large_to_store_must_be_unchanged(monkeypatch):
+    monkeypatch.setattr(stored_modules, "MAX_OUTSIDE_BYTES", 8)
     Path("lab/main.py").write_text(IMPORTS[0])
     name = loader.pin("lab.main:f")
     Path("lab/helper.py").write_text("VALUE = 2")
@@ -118,16 +127,9 @@ def test_a_stored_sibling_is_trusted_only_if_its_file_is_unchanged(monkeypatch):
         assert loader.is_trusted(name) == is_trusted
 
 
-@pytest.mark.parametrize(
-    ("text", "remedy"),
-    [
-        ("from numpy import VALUE", "numpy.py is hidden by an installed module"),
-        ("from .sibling import VALUE", "refer to it as 'package.module:name'"),
-    ],
-)
-def test_a_failed_import_of_a_sibling_file_names_the_cause(text, remedy):
-    write_folder("far", {"mine.py": text, "sibling.py": "VALUE = 1", "numpy.py": ""})
-    with pytest.raises(ConfigError, match=remedy):
+def test_a_relative_import_in_a_file_names_the_cause():
+    write_folder("far", {"mine.py": "from .sibling import f", "sibling.py": "f = int"})
+    with pytest.raises(ConfigError, match=r"refer to it as 'package\.module:name'"):
         loader.load("far/mine.py:f")
 
 

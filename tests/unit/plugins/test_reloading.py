@@ -17,7 +17,7 @@ def user_package(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(reloading, "_hashes", {})
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
-    loader._import_source.cache_clear()
+    monkeypatch.setattr(loader, "_projects", {})
     Path("lab").mkdir()
     Path("lab/__init__.py").touch()
     Path("lab/middle.py").write_text("from .helper import VALUE")

@@ -1,0 +1,71 @@
+"""Pinning of the modules that a user's problem loads without an import statement.
+
+Hydra, registries and additions to `sys.path` hide modules from a scan of the source.
+So each problem is built once when its study is read. Other plug-ins contribute the
+modules that their import has loaded.
+"""
+
+import gc
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from dsgd_bench import problems
+from dsgd_bench.config.inputs import watch_directories
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import DsgdError
+from dsgd_bench.plugins import loader
+from dsgd_bench.problems.usage import Usage
+from dsgd_bench.spec.trial import Trial
+
+
+def pin_loaded_modules(tables: Table, trials: Iterable[Trial]) -> Table:
+    """Return a study's tables, with hashes that cover what its problems load.
+
+    The tables themselves are returned if their hashes already do.
+    """
+    built: dict[str, set[bytes]] = defaultdict(set)
+    for trial in trials:
+        for digest in trial.sources:
+            key = _identify_build(trial, digest)
+            if loader.needs_build(digest, key) and key not in built[digest]:
+                built[digest].add(key)
+                if key:
+                    _build(trial)
+    renamed = {}
+    for digest, keys in built.items():
+        if (complete := loader.add_built_modules(digest, keys)) != digest:
+            renamed[digest] = complete
+    return _rename(tables, renamed) if renamed else tables
+
+
+def _identify_build(trial: Trial, digest: str) -> bytes:
+    """Return a problem without a plug-in's hash; empty if it does not use that."""
+    text = msgspec.json.encode((trial.problem.kind, trial.problem.settings))
+    pinned = f"@{digest}".encode()
+    return text.replace(pinned, b"") if pinned in text else b""
+
+
+def _build(trial: Trial) -> None:
+    watch_directories(trial)
+    # An error is reported when the problem is built for its use.
+    with suppress(DsgdError):
+        usage = Usage(runs=False, trains=False)
+        problems.make(trial.problem, trial.seed, usage=usage)
+    if trial.problem.kind == "torch":
+        gc.collect()  # frees the model
+
+
+def _rename(value: Any, digests: Mapping[str, str]) -> Any:
+    """Return nested tables in which the pinned names have other hashes."""
+    if isinstance(value, dict):
+        return {key: _rename(item, digests) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_rename(item, digests) for item in value]
+    if isinstance(value, str):
+        for old, new in digests.items():
+            value = value.replace(f"@{old}", f"@{new}")
+    return value

@@ -1,0 +1,186 @@
+"""A user's problem runs as under ``python FILE``, and its modules identify it."""
+
+import importlib
+import os
+import shutil
+import sys
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench import problems
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader, reloading
+from dsgd_bench.spec.source import PluginSource
+
+PROBLEM = """
+import importlib, importlib.util, os, sys
+HERE = os.path.dirname(__file__)
+class Bowl:
+    samples = 8
+    def __init__(self, *, name: str = "zoo.net"):
+        {}
+        self.dimension = net.SIZE
+    def gradient(self, x, indices, out):
+        out[:] = x - 1
+        return float(out @ out)
+"""
+
+BY_NAME = "net = importlib.import_module(name)"
+
+WAYS = {
+    "zoo/net.py": BY_NAME,
+    "net.py": "net = __import__('n' + 'et')",
+    "src/net.py": "sys.path.insert(0, HERE + '/src'); import net",
+    "../lib/zoo/net.py": f"sys.path.append(HERE + '/../lib'); {BY_NAME}",
+    "msgspec/__init__.py": "import msgspec as net",
+    "statistics.py": "import statistics as net",
+    "any/file.py": (
+        "spec = importlib.util.spec_from_file_location('x', HERE + '/any/file.py'); "
+        "net = importlib.util.module_from_spec(spec); spec.loader.exec_module(net)"
+    ),
+}
+"""A module's file -> the line with which the problem loads it."""
+
+
+@pytest.fixture(autouse=True)
+def clean_process(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(reloading, "_hashes", {})
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.setattr(loader, "_projects", {})
+    yield
+    reloading.evict(["zoo"])
+
+
+def write(file, text):
+    Path(file).parent.mkdir(parents=True, exist_ok=True)
+    Path(file).write_text(text)
+
+
+def read_trials(kind="work/train.py:Bowl", **settings):
+    tables = {
+        "study": {"ranks": 1, "budget": {"steps": 2}},
+        "problem": {"kind": kind, "batch": 2, **settings},
+        "algorithm": {"kind": "allreduce"},
+    }
+    return db.read_study(tables).trials
+
+
+def count_parameters(trial):
+    return problems.make_for(trial).dimension
+
+
+def describe_process():
+    modules = {name: sys.modules.get(name) for name in ("zoo", "net", "msgspec")}
+    hooks = list(sys.meta_path), SourceFileLoader.exec_module
+    return list(sys.path), list(sys.argv), Path.cwd(), modules, hooks
+
+
+@pytest.mark.parametrize("file", WAYS)
+def test_a_loaded_module_is_in_the_id_and_in_the_trial(file, monkeypatch):
+    write("work/train.py", PROBLEM.format(WAYS[file]))
+    before, trials = describe_process(), []
+    for size in (3, 5, 3):
+        write(f"work/{file}", f"SIZE = {size}")
+        trials += read_trials()
+        assert count_parameters(trials[-1]) == size
+    assert trial_id(trials[0]) == trial_id(trials[2]) != trial_id(trials[1])
+    assert describe_process() == before
+
+    monkeypatch.setattr(loader, "_projects", {})  # as in a queued job
+    assert count_parameters(trials[1]) == 5
+    assert loader.list_unhashed(trials[1].sources) == []
+
+
+def test_a_trial_needs_none_of_its_files(monkeypatch):
+    write("work/train.py", PROBLEM.format(WAYS["../lib/zoo/net.py"]))
+    write("lib/zoo/net.py", "SIZE = 3")
+    (trial,) = read_trials()
+    shutil.rmtree("work")
+    shutil.rmtree("lib")
+    monkeypatch.setattr(loader, "_projects", {})
+    assert count_parameters(trial) == 3
+
+
+def test_the_sibling_wins_over_a_module_on_the_path(monkeypatch):
+    write("work/train.py", PROBLEM.format("from zoo import net"))
+    write("work/zoo/__init__.py", "")
+    write("work/zoo/net.py", "SIZE = 3")
+    write("other/zoo/__init__.py", "")
+    write("other/zoo/net.py", "SIZE = 5")
+    monkeypatch.syspath_prepend(Path("other").absolute())
+    own = importlib.import_module("zoo.net")
+    assert count_parameters(*read_trials()) == 3
+    assert sys.modules["zoo.net"] is own
+
+
+def test_a_module_that_the_session_has_imported_is_in_the_id(monkeypatch):
+    write("work/train.py", PROBLEM.format(BY_NAME))
+    write("editable/zoo/net.py", "SIZE = 3")
+    monkeypatch.syspath_prepend(Path("editable").absolute())
+    importlib.import_module("zoo.net")
+    (first,) = read_trials()
+    write("editable/zoo/net.py", "SIZE = 5")
+    (second,) = read_trials()
+    assert trial_id(first) != trial_id(second)
+    assert count_parameters(second) == 5
+
+
+@pytest.mark.parametrize("folder", ["site-packages", "target"])
+def test_an_installed_module_is_not_in_the_id(folder, monkeypatch):
+    write("work/train.py", text := PROBLEM.format(BY_NAME))
+    write(f"{folder}/zoo/net.py", "SIZE = 3")
+    write("target/zoo-1.dist-info/RECORD", "zoo/net.py,,")
+    monkeypatch.syspath_prepend(Path(folder).absolute())
+    (trial,) = read_trials()
+    assert trial.problem.kind == f"Bowl@{loader.source_digest(PluginSource('', text))}"
+
+
+def test_each_swept_argument_adds_its_modules():
+    write("work/train.py", PROBLEM.format(BY_NAME))
+    write("work/small.py", "SIZE = 3")
+    write("work/large.py", "SIZE = 5")
+    (source,) = read_trials(name=["small", "large"])[0].sources.values()
+    assert sorted(source.siblings) == ["large.py", "small.py"]
+
+
+def test_two_projects_keep_their_equally_named_modules():
+    for folder, size in ("a", 3), ("b", 5):
+        write(f"{folder}/train.py", PROBLEM.format(BY_NAME))
+        write(f"{folder}/zoo/net.py", f"SIZE = {size}")
+    kinds = ["a/train.py:Bowl", "b/train.py:Bowl"]
+    with pytest.raises(ConfigError, match="have the same code"):
+        read_trials(kinds)
+    write("b/train.py", PROBLEM.format(BY_NAME) + "# the large one")
+    assert sorted(map(count_parameters, 2 * read_trials(kinds))) == [3, 3, 5, 5]
+
+
+def test_a_library_does_not_get_a_sibling_with_a_standard_name(monkeypatch):
+    write("work/train.py", "import zoo\ndef f(): return zoo.colorsys.ONE_THIRD")
+    write("work/colorsys.py", "raise SystemExit")
+    write("site-packages/zoo.py", "import colorsys")
+    monkeypatch.syspath_prepend(Path("site-packages").absolute())
+    monkeypatch.delitem(sys.modules, "colorsys", raising=False)
+    assert loader.load("work/train.py:f")() == 1 / 3
+
+
+def test_a_script_has_its_own_arguments_and_directory():
+    line = "os.chdir('data'); assert sys.argv == [__file__]; import net"
+    write("work/train.py", PROBLEM.format(line) + "os.chdir(HERE)")
+    write("work/net.py", "import os; SIZE = os.path.getsize('size')")
+    write("work/data/size", "abc")
+    before = describe_process()
+    assert list(map(count_parameters, 2 * read_trials())) == [3, 3]
+    assert describe_process() == before
+
+
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two CPUs")
+def test_an_import_does_not_narrow_the_cpu_mask():
+    mask = os.sched_getaffinity(0)
+    write("bound.py", f"import os\nos.sched_setaffinity(0, [{min(mask)}])\nf = int")
+    loader.load("bound.py:f")
+    assert os.sched_getaffinity(0) == mask
