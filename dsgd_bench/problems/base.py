@@ -270,6 +270,8 @@ class ProblemExtras:
         instance can train the models of several seeds.
     can_run : bool
         Whether gradients and losses can be computed; otherwise only sizes are known.
+    needs_full_batches : bool
+        Whether a workload fails on other batch sizes than the user's, such as odd ones.
     """
 
     fused = captures_graphs = False
@@ -280,6 +282,7 @@ class ProblemExtras:
     evaluated_samples: int | None = None
     can_stack_seeds = False
     can_run = True
+    needs_full_batches = False
 
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""

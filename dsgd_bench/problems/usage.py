@@ -62,5 +62,5 @@ class Usage:
 
     @property
     def probe_batches(self) -> list[int]:
-        """The `PROBE_BATCHES`, limited to `batch`."""
-        return sorted({min(size, self.batch) for size in PROBE_BATCHES})
+        """The `PROBE_BATCHES`, limited to `batch`, and then `batch`."""
+        return sorted({self.batch, *(min(size, self.batch) for size in PROBE_BATCHES)})

@@ -15,7 +15,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, gpu_fit, message_fit, requested_gpus
+from dsgd_bench.study import allocation, batch_fit, gpu_fit, message_fit, requested_gpus
 
 Pilot = Callable[[Study, Machine], Study]
 """A function that returns a study with its pilot's choices."""
@@ -79,9 +79,7 @@ def prepare_study(
             study = allocation.fit_groups(study, machine)
     if fits_gpus:
         study = _keep_contenders_size(study)
-    if (fitted := message_fit.fit_to_model(study)) is not study:
-        study = fitted
-        _announce(message_fit.describe_change(study))
+    study = _fit_to_problem(study)
     if problem_parts.list_unpiloted(study):
         study = pilot(study, machine)
 
@@ -98,6 +96,16 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
         limit = _find_gpu_limit(study, site, site.machine)
         if sharing := gpu_fit.describe_sharing(study, limit):
             _announce(f"warning: {sharing}")
+
+
+def _fit_to_problem(study: Study) -> Study:
+    if (fitted := message_fit.fit_to_model(study)) is not study:
+        study = fitted
+        _announce(message_fit.describe_change(study))
+    if (fitted := batch_fit.omit_balancing(study)) is not study:
+        study = fitted
+        _announce(f"balanced all-reduce is omitted, because {batch_fit.REASON}")
+    return study
 
 
 def _skip_oversized(study: Study, site: Site) -> Study:

@@ -21,7 +21,7 @@ import math
 import warnings
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -80,7 +80,11 @@ from dsgd_bench.problems.pytorch.task import (
     split_evenly,
 )
 from dsgd_bench.problems.pytorch.workload_loader import build_workload
-from dsgd_bench.problems.pytorch.workload_task import PRIVATE_RANDOMNESS, WorkloadTask
+from dsgd_bench.problems.pytorch.workload_task import (
+    FULL_BATCHES,
+    PRIVATE_RANDOMNESS,
+    WorkloadTask,
+)
 from dsgd_bench.problems.sampling import draw_subsample
 from dsgd_bench.problems.sharing import (
     ALONE,
@@ -191,7 +195,7 @@ class TorchProblem(ProblemExtras):
         self._initial_model: Array = flat.numpy()
         self._uses_global_generators = task.lazy  # any sample may draw from them
         self._probe_batch = usage.probe_batches[0]
-        self._least_batch = 0
+        self._least_batch = self._full_batch = 0
         self._position: tuple[int, int] | None = None
         self._loaded: tuple[int, bytes, Batch] | None = None
         if self.can_run:
@@ -446,6 +450,7 @@ class TorchProblem(ProblemExtras):
             self._module.eval()
             for samples, indices in sets:
                 first = split_evenly(indices, task.evaluation_batch)[0]
+                first = np.resize(first, self._full_batch or len(first))
                 with torch.no_grad(), self._explaining_lack_of_memory():
                     self._loss(samples.copy(first)).item()
             self._module.train()
@@ -595,7 +600,7 @@ class TorchProblem(ProblemExtras):
         """Adapt running statistics to the bound model, using training samples."""
         if self._buffers.statistics:
             for number in range(REESTIMATION_PASSES):
-                size = max(REESTIMATION_BATCH, self._probe_batch)
+                size = self._full_batch or max(REESTIMATION_BATCH, self._probe_batch)
                 self._task.forward(self._random_batch(size, number))
         if not self._buffers.norms:
             return
@@ -617,7 +622,7 @@ class TorchProblem(ProblemExtras):
         """Try the module in both modes, and reject it if it cannot be trained."""
         originals = [parameter.data for parameter in self._views.parameters]
         generators = generator_states()[:-1]
-        loss = self._probe_evaluation(validate=self._usage.trains)
+        loss = self._probe_first_evaluation()
         self._buffers = ModuleBuffers(self._module)
         with self._context.on_stream():
             self._buffers.classify(self._probe_training)
@@ -626,6 +631,8 @@ class TorchProblem(ProblemExtras):
                 self._reject_stale_views(originals)
         self._uses_global_generators |= generators != generator_states()[:-1]
         if isinstance(self._task, WorkloadTask):
+            with self.preserve_state():
+                self._probe_other_batches(self._task)
             if self._usage.trains:
                 self._calibrate(self._task)
             with self._context.on_stream():
@@ -634,6 +641,53 @@ class TorchProblem(ProblemExtras):
                 elif self._usage.trains:
                     self.first_samples = self._task.summarize_first_samples()
         self.release_vectors()
+
+    def _probe_first_evaluation(self) -> torch.Tensor:
+        """Call `_probe_evaluation`; a workload may need the user's own batch size."""
+        task, validate = self._task, self._usage.trains
+        try:
+            return self._probe_evaluation(validate=validate)
+        except ConfigError as error:
+            if not isinstance(task, WorkloadTask):
+                raise
+            self._use_full_batches(task, self._usage.batch)
+            with suppress(ConfigError):
+                return self._probe_evaluation(validate=validate)
+            if not self._fails_only_in_evaluation():
+                raise
+            raise ConfigError(
+                f"{error}. This happens only in evaluation mode, in which every loss "
+                "is measured: make the model return the same kind of output after "
+                "model.eval()"
+            ) from error
+
+    def _fails_only_in_evaluation(self) -> bool:
+        """Return whether the user's batch has a loss in training mode alone."""
+        indices, works = np.arange(self._usage.batch) % self.samples, []
+        for is_training in (False, True):
+            self._module.train(is_training)
+            with suppress(ConfigError), self._context.on_stream(), torch.no_grad():
+                self._loss(self._task.train.copy(indices))
+                works.append(is_training)
+        return works == [True]
+
+    def _probe_other_batches(self, task: WorkloadTask) -> None:
+        """Find whether a workload rejects the sizes beside its batch, as mixup does."""
+        batch = self._usage.batch
+        if not self._full_batch:
+            others = dict.fromkeys((min(3, batch - 1), batch - 1, batch + 1))
+            if any(map(self._accepts_batch, filter(None, others))):
+                return
+            if not self._accepts_batch(batch):
+                return
+        is_accepted = self._accepts_batch(task.evaluation_batch)
+        self._use_full_batches(task, task.evaluation_batch if is_accepted else batch)
+        self.needs_full_batches, self._least_batch = True, batch
+        self.caveats.append(FULL_BATCHES)
+
+    def _use_full_batches(self, task: WorkloadTask, size: int) -> None:
+        self._full_batch = size
+        task.use_full_batches(size)
 
     def _calibrate(self, task: WorkloadTask) -> None:
         """Let a workload find how its loss and metric are pooled over batches."""
@@ -660,7 +714,7 @@ class TorchProblem(ProblemExtras):
         With `validate`, also try the validation set and the metric of a workload.
         """
         x, task = self.initial(), self._task
-        indices = np.arange(self._usage.probe_batches[0])
+        indices = np.arange(self._full_batch or self._usage.probe_batches[0])
         with self._context.on_stream(), self._guard.bound_to(x, isolated=True):
             self._module.eval()
             try:

@@ -4,6 +4,7 @@ import inspect
 import math
 import sys
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -46,6 +47,8 @@ class DatasetSamples:
     ----------
     pool : LoaderPool or None
         The processes that read the batches of steps and of evaluations, if any.
+    full_batch : int
+        The size of all evaluation batches, if the workload rejects others; else 0.
     """
 
     def __init__(
@@ -60,6 +63,7 @@ class DatasetSamples:
         self._cached_bytes = 0.0
         self._is_random = False
         self.pool: LoaderPool | None = None
+        self.full_batch = 0
         self.evaluation_batch = workload.evaluation_batch
         self.is_one_batch = self._length <= workload.evaluation_batch
 
@@ -75,7 +79,8 @@ class DatasetSamples:
 
     def prefetched(self, pool: LoaderPool, requests: list[Request]) -> Batch:
         """Return the first of some steps' batches, as if this process had read it."""
-        batch, generators = pool.fetch(requests[0], requests[1:])
+        with self._code.project:  # a batch may have the user's classes
+            batch, generators = pool.fetch(requests[0], requests[1:])
         restore_generators(generators)  # dropout continues where augmentation stopped
         return self._split(self._place(batch), len(requests[0].numbers))
 
@@ -96,6 +101,8 @@ class DatasetSamples:
         self, indices: Indices, share: slice = EVERY_BATCH
     ) -> Iterator[Batch]:
         """Yield batches whose size, unlike ``evaluation_batch``, the data determine."""
+        if self.full_batch:
+            return self._batches(indices, self.full_batch, share)
         size = _size_of(self._evaluation_batch(indices[:2])) / len(indices[:2])
         fitting = STATISTICS_BATCH_BYTES // size if 0 < size < math.inf else math.inf
         # Nearly equal parts of at most 3 samples never have a single one.
@@ -106,9 +113,16 @@ class DatasetSamples:
         """Return a batch whose random numbers depend only on the arguments."""
         return self._split(self._collate_seeded(indices, variant), len(indices))
 
+    def split(self, indices: Indices, limit: int) -> list[Indices]:
+        """Divide samples into batches; a `full_batch` drops the incomplete last one."""
+        if not self.full_batch:
+            return split_evenly(indices, limit)
+        count = max(1, len(indices) // self.full_batch)
+        return list(np.resize(indices, (count, self.full_batch)))
+
     def is_reproducible(self) -> bool:
         """Return whether equal seeds give an equal batch, as far as it has tensors."""
-        indices = np.arange(min(2, self._length))
+        indices = self.split(np.arange(min(2, self._length)), 2)[0]
         first, second = (_tensors(self._collate_seeded(indices)) for _ in range(2))
         return all(
             a.shape == b.shape and bool(((a == b) | (a.isnan() & b.isnan())).all())
@@ -116,16 +130,21 @@ class DatasetSamples:
         )
 
     def summarize_first(self) -> list[list[float]]:
-        """Return a summary of each tensor of the first samples."""
-        batch = self._collate_seeded(np.arange(min(2, self._length)))
-        return [
-            summarize_array(tensor.detach().cpu().real.double().numpy())
-            for tensor in _tensors(batch)
-        ]
+        """Return a summary of each tensor of the first samples, and of later ones."""
+        first = np.arange(min(2, self._length))
+        later = np.array([self._length // 2, self._length - 1])
+        summaries = []
+        for indices in first, later:
+            # One size for every training batch, since trials with others are compared.
+            with suppress(ConfigError):
+                for tensor in _tensors(self._collate_seeded(indices)):
+                    values = tensor.detach().cpu().real.double().numpy()
+                    summaries.append(summarize_array(values))
+        return summaries
 
     def _batches(self, indices: Indices, size: int, share: slice) -> Iterator[Batch]:
         order = np.random.default_rng(0).permutation(indices)
-        parts = split_evenly(order, size)[share]
+        parts = self.split(order, size)[share]
         ahead = self.pool.depth if self.pool else 0
         for k, part in enumerate(parts):
             batch = self._evaluation_batch(part, parts[k + 1 : k + 1 + ahead])
@@ -155,7 +174,8 @@ class DatasetSamples:
             for part in (indices, *upcoming)
             if part.tobytes() not in self._cache
         )
-        return self._place(self.pool.fetch(needed, later))
+        with self._code.project:
+            return self._place(self.pool.fetch(needed, later))
 
     def _collate_seeded(self, indices: Indices, variant: int = 0) -> Any:
         """Collate samples whose augmentation does not depend on their batch."""

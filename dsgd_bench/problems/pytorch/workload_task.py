@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from numbers import Real
@@ -28,7 +28,6 @@ from dsgd_bench.problems.pytorch.task import (
     Samples,
     logits_of,
     output_field,
-    split_evenly,
 )
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
@@ -42,6 +41,11 @@ PRIVATE_RANDOMNESS = (
     "algorithms do not see the same data, and a simulation differs from an MPI run. "
     "Draw from the global generators of torch, numpy.random or random, which are "
     "seeded for every batch, or seed your own generator from one of them."
+)
+
+FULL_BATCHES = (
+    "The workload fails on batch sizes other than yours, so balanced all-reduce cannot "
+    "balance, and evaluations drop an incomplete last batch."
 )
 
 
@@ -249,14 +253,21 @@ class WorkloadTask:
         return summaries
 
     def _find_broadcasts(self) -> Iterator[str]:
-        def first_batch(samples: DatasetSamples) -> Batch:
-            count = min(len(samples), samples.evaluation_batch, PROBED_SAMPLES)
-            return samples.fixed_batch(np.arange(count))
-
+        checked: dict[Quantity, DatasetSamples] = {}
         if not self.has_own_loss:
-            yield find_broadcast(self, first_batch(self._sets[0]), "loss")
+            checked["loss"] = self._sets[0]
         if self.metric is not None:
-            yield find_broadcast(self, first_batch(self._sets[1]), "metric")
+            checked["metric"] = self._sets[1]
+        for quantity, samples in checked.items():
+            count = min(len(samples), samples.evaluation_batch, PROBED_SAMPLES)
+            indices = samples.split(np.arange(count), count)[0]
+            with suppress(ConfigError):  # an evaluation reports it, if it occurs there
+                yield find_broadcast(self, samples.fixed_batch(indices), quantity)
+
+    def use_full_batches(self, size: int) -> None:
+        """Evaluate only batches of this size, or of any size if it is 0."""
+        for samples in self._sets:
+            samples.full_batch = size
 
     def is_unlabeled(self, batch: Batch) -> bool:
         """Return whether the loss of a batch is a mean over nothing."""
@@ -265,7 +276,7 @@ class WorkloadTask:
     def undefined_loss_error(self, indices: Indices, validation: bool) -> ConfigError:
         """Return the error for samples on which the initial loss is not finite."""
         samples, part = self._sets[validation], ("train", "validation")[validation]
-        for numbers in split_evenly(indices, samples.evaluation_batch):
+        for numbers in samples.split(indices, samples.evaluation_batch):
             batch = samples.fixed_batch(numbers)
             loss = self._meter.measure(batch, ["loss"])["loss"].value
             if not (loss.is_empty or np.isfinite(loss.value)):
