@@ -466,7 +466,8 @@ def _takes_global_batch(trial: Trial) -> bool:
         return False
     problem: Any = plan.build_problem(trial)
     is_mean = not (problem.updates_buffers or problem.sums_loss)
-    return problem.dimension <= MAX_TORCH_PARAMETERS and is_mean
+    is_small = problem.dimension <= MAX_TORCH_PARAMETERS
+    return is_small and is_mean and not problem.needs_full_batches
 
 
 @np.errstate(all="ignore")  # divergence is a valid result
