@@ -4,8 +4,8 @@ As on MPI, the leader broadcasts its model before every gradient, and the member
 gradients are reduced to the leader in buckets. With `NetworkSpec.overlap_in_groups`,
 both transfers are pipelined with the computation, whatever the problem's layers.
 
-Problems whose loss may couple the samples of a batch (ResNet-20, PyTorch and plug-ins)
-compute one gradient per rank; the others compute one for the whole group.
+Problems whose loss may couple the samples of a batch (batch normalization, PyTorch and
+plug-ins) compute one gradient per rank; the others compute one for the whole group.
 """
 
 from typing import cast
@@ -47,8 +47,10 @@ class SimulatedGroupWorker(GroupLeader):
         self._problem_spec = trial.problem
         self._is_pipelined = bool(trial.network and trial.network.overlap_in_groups)
         self._slices = 1 if is_separable(trial.problem) else trial.ranks_per_worker
-        if self._slices > 1 and problem not in _scratch:
-            _scratch[problem] = problem.initial()
+        if self._slices > 1:
+            self._batcher = None  # it would take the group's batch in one pass
+            if problem not in _scratch:
+                _scratch[problem] = problem.initial()
 
     def _compute(
         self,

@@ -6,12 +6,18 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from dsgd_bench import problems
+from dsgd_bench.config import read_study
 from dsgd_bench.config.groups import group_size
 from dsgd_bench.spec.trial import ProblemSpec
+from dsgd_bench.study import simulation
+from dsgd_bench.study.progress import SilentDisplay
+from dsgd_bench.trace import open_trace
 from dsgd_bench.trial import gradient_time
 from dsgd_bench.trial.groups.group_buckets import GroupBuckets, bucket_length
 from dsgd_bench.trial.groups.slowest_member import SlowestMember
-from tests.support.studies.grouped_studies import grouped_study, simulate_all
+from dsgd_bench.trial.loading import worker_batches
+from tests.support.studies.grouped_studies import TABLES, grouped_study, simulate_all
 
 LAYERED = ProblemSpec(kind="message", settings={"layers": 16})
 STRAGGLER = {"slowdown.kind": "constant", "slowdown.ranks": [2], "slowdown.factor": 4}
@@ -136,6 +142,21 @@ def test_a_group_of_separate_gradients_trains_like_one_batch(tmp_path, monkeypat
     monkeypatch.setattr(target, lambda _: False)
     (sliced,) = simulate_all(tmp_path / "sliced", changes)
     np.testing.assert_allclose(sliced["loss"], whole["loss"])
+
+
+def test_each_rank_of_a_group_normalizes_its_own_batch(tmp_path):
+    problem = {"kind": "mlp", "data": "digits", "hidden": [4], "batch": 4}
+    changes = {"study.ranks": 2, "study.budget.steps": 1}
+    study = read_study(TABLES | {"problem": problem | {"batch_norm": True}}, changes)
+    (trial,) = study.trials
+    simulation.simulate_study(study, tmp_path, SilentDisplay())
+    (path,) = tmp_path.glob("*/*/trace.h5")
+
+    model = problems.make(trial.problem, trial.seed)
+    x, g = model.initial(), model.initial()
+    batches = worker_batches(trial, model, 0, 1).indices(0).reshape(2, 4)
+    expected = np.mean([model.gradient(x, batch, g) for batch in batches])
+    assert open_trace(path)["loss"][0, 0] == pytest.approx(expected)
 
 
 @pytest.mark.parametrize(
