@@ -4,6 +4,7 @@ Without searches, k batches in a step are assumed to need k^0.3 times the sample
 """
 
 import math
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
@@ -11,8 +12,12 @@ from msgspec import structs
 from dsgd_bench.analysis.probe_checks import Timing
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import form_choice, open_forms
-from dsgd_bench.spec.trial import SlowdownSpec
+from dsgd_bench.config.cells.protocols import Search
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, SlowLinksSpec, Study
 from dsgd_bench.study import form_probes, node_choice
+from dsgd_bench.study.reuse import stored_probes
 from tests.support.runs import synthetic
 
 STUDY = {
@@ -128,3 +133,128 @@ def test_no_group_size_is_omitted_on_an_unreliable_prediction(node_forms):
     delays = SlowdownSpec(kind="transient", factor=3.0, probability=0.25)
     flat, grouped = (structs.replace(trial, slowdown=delays) for trial in node_forms)
     assert not node_choice.find_losers({0: (flat, 1.0), 1: (grouped, 9.0)})
+
+
+class KnownProbes:
+    """A `StoredProbes` whose gradients take 1 s; `time_step` gives a probe's step."""
+
+    def __init__(self, time_step):
+        self.due, self.ended, self._time_step = {}, {}, time_step
+
+    def record_round(self, _failed):
+        self.ended |= self.due
+        self.due = {}
+
+    def check(self, probes):
+        due = {trial_id(x): x for x in probes if trial_id(x) not in self.ended}
+        self.due |= due
+        return not due
+
+    def read_timing(self, probe):
+        gradient = probe.compute.accumulation
+        return Timing(self._time_step(probe), gradient, 0.0, None, epoch_samples=1000)
+
+    def does_not_fit(self, _probe):
+        return False
+
+    def discard_faulty(self, _probes):
+        pass
+
+
+@pytest.fixture
+def choose_forms(tmp_path, monkeypatch):
+    """Return a function that gives the trials that train, and the probed forms."""
+
+    def choose(trials, time_step):
+        probes = KnownProbes(time_step)
+        monkeypatch.setattr(stored_probes, "StoredProbes", lambda *_: probes)
+        outcome = SimpleNamespace(failed=[], stopped=[], locked=[])
+        study = Study("toy", tmp_path, tuple(trials))
+        chosen, _ = form_probes.choose_forms(
+            study, Machine(), tmp_path, lambda *_: outcome
+        )
+        return chosen.trials, list(map(describe, probes.ended.values()))
+
+    return choose
+
+
+def describe(trial):
+    return trial.compute.accumulation, trial.form[1]
+
+
+@pytest.mark.parametrize(("penalty", "probed"), [(0, [1, 4]), (9, [1, 4, 2])])
+def test_the_cheapest_form_is_probed_until_it_is_a_measured_one(
+    open_trials, choose_forms, penalty, probed
+):
+    def time_step(probe):
+        count, width = describe(probe)
+        return count + (8 if width == "float32" else 4) + (penalty if count == 4 else 0)
+
+    (chosen,), probes = choose_forms([open_trials["allreduce"]], time_step)
+    assert probes == [(1, "float32"), *((count, "bfloat16") for count in probed)]
+    assert describe(chosen) == probes[-1]
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "samples", "seconds"),
+    [
+        ("allreduce", {}, 16, 5 + 0.5),
+        ("adpsgd", {}, 16, 4 / (3 / 1.5 + 1 / 5.5)),
+        ("allreduce-balanced", {}, 16, 5 / 4 + 0.5),  # 1, 5, 5 and 5 samples
+        ("allreduce-balanced", {"drop_stragglers": True}, 12, 1 + 0.5),
+    ],
+)
+def test_a_contender_is_predicted_from_its_undisturbed_probe(
+    open_trials, choose_forms, kind, settings, samples, seconds
+):
+    """Four ranks have batches of 4, and one of them is five times slower."""
+    trial = open_trials["allreduce"]
+    form = {"options": trial.choice.options[:1], "widths": ("float32",)}
+    trial = structs.replace(
+        trial,
+        algorithm=AlgorithmSpec(kind, settings),
+        compute=structs.replace(trial.compute, keep_batch=True),
+        slowdown=SlowdownSpec(kind="constant", ranks=(0,), factor=5.0),
+        choice=structs.replace(trial.choice, role="required", **form),
+    )
+    (chosen,), _ = choose_forms([trial], lambda _: 1.5)
+    prediction = chosen.choice.prediction
+    assert prediction.throughput == pytest.approx(samples / seconds, rel=1e-4)
+    assert prediction.seconds == pytest.approx(1000 * seconds / samples, rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("kind", "transfer", "cost"),
+    [
+        ("sgp", 3.0, 2 + 3),
+        ("osgp", 3.0, 3),
+        ("osgp", 1.0, 2),
+        ("allreduce", 3.0, 2 + 1.5 * 3),  # a ring of four sends 2 (4 - 1) / 4 models
+        ("allreduce-bucketed", 3.0, 1 + 1.5 * 3 + 1 / 8),
+        ("allreduce-bucketed", 0.5, 2),
+    ],
+)
+def test_on_known_links_a_form_costs_its_step_times_its_steps(kind, transfer, cost):
+    """A step has two gradients, and a model takes `transfer` gradient times."""
+    trial = synthetic.make_trial(
+        kind, settings={"buckets": 8} if "bucket" in kind else {}
+    )
+    links = SlowLinksSpec(bandwidth=32 * 10**6 / (transfer * trial.compute.seconds))
+    trial = structs.replace(
+        trial,
+        compute=structs.replace(trial.compute, parameters=10**6, accumulation=2),
+        slowdown=SlowdownSpec(links=links),
+    )
+    predicted, _ = form_choice._predict_cost(trial, None, ())
+    assert predicted == pytest.approx(2**0.3 * cost / 2)
+
+
+@pytest.mark.parametrize(
+    ("kind", "ranks", "epochs"),
+    [("sgp", 2, 10), ("sgp", 12, 30), ("dasgd", 8, 20), ("dasgd", 9, math.inf)],
+)
+def test_a_batch_beyond_the_search_needs_as_many_steps(kind, ranks, epochs):
+    """An algorithm that loses messages is predicted only up to twice the batch."""
+    search = Search(kind, 4, 1, 0.0, 1.0, 0.0, 99, 10, 0.0, False, *[0] * 5)
+    trial = synthetic.make_trial(kind, ranks=ranks)
+    assert form_choice.predict_samples(trial, None, [search]) == epochs
