@@ -884,6 +884,7 @@ CHECKS: dict[str, Callable[[WarningContext], Iterator[str]]] = {
     "unused-rdma": _adapt_check(resources.check_unused_rdma, "runs"),
     "loading": _adapt_check(resources.check_loading, "runs"),
     "snapshot-time": _adapt_check(overhead.check_snapshot_time, "best_forms"),
+    "recompiled": _adapt_check(overhead.check_compilations, "runs"),
     "not-exercised": check_not_exercised,
     NO_TRAFFIC: check_no_traffic,
     "unreached": check_target_never_reached,
