@@ -67,12 +67,11 @@ class Obstacle(Enum):
 
 
 class RowTime(NamedTuple):
-    """A row's time and epochs; `is_scaled` if only its ratio to another is measured."""
+    """A row's estimated time and epochs to the target."""
 
     config: ConfigSummary
     seconds: float
     epochs: float
-    is_scaled: bool = False
 
 
 @dataclass(frozen=True)

@@ -2,12 +2,10 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
 from dsgd_bench.analysis.decision.estimate import (
-    RowTime,
     SpeedupEstimate,
     WithheldEstimate,
     list_candidates,
@@ -22,8 +20,6 @@ from dsgd_bench.analysis.leader import Lead, count_required_runs, split_speedup
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
 from dsgd_bench.analysis.winners import (
     list_contenders,
-    median_of_pair,
-    median_seconds,
     speedup_bound,
 )
 
@@ -47,14 +43,12 @@ def choose_result(
     elif verdict.leads:
         result = _read_runs(winner, verdict)
     else:
-        time = _measure_time(winner, median_seconds(winner))
-        result = Result(Outcome.UNOPPOSED, winner, times=(time,))
+        result = Result(Outcome.UNOPPOSED, winner)
     result = replace(
         result,
         close_rivals=find_close_rivals(result, verdict.configs),
         untold_speedup=measure_untold_speedup(result, verdict.configs),
     )
-    result = replace(result, times=_add_other_rows(result, verdict.configs))
 
     if result.basis is Basis.SIMULATED_SEEDS:
         return result
@@ -124,13 +118,6 @@ def _read_runs(winner: ConfigSummary, verdict: Verdict) -> Result:
     is_over_all_reduce = bool(opposed) and not is_all_reduce
     outcome = _judge_leads(verdict, leads, is_over_all_reduce=is_over_all_reduce)
 
-    times = []
-    seconds, other_seconds = median_of_pair(winner, lead.over)
-    if seconds < inf:
-        times.append(_measure_time(winner, seconds))
-    if other_seconds < inf:
-        times.append(_measure_time(lead.over, other_seconds))
-
     bound = None if lead.speedup else speedup_bound(winner, lead.over)
     result = Result(
         outcome,
@@ -143,7 +130,6 @@ def _read_runs(winner: ConfigSummary, verdict: Verdict) -> Result:
         basis=Basis.NEW_SEEDS if verdict.has_confirmation else Basis.RUNS,
         seeds=len(lead.speedups),
         factors=split_speedup(winner, lead),
-        times=tuple(times),
     )
     if opposed and is_all_reduce:  # a speedup is always the rival's
         return result.swap_sides()
@@ -165,36 +151,6 @@ def _judge_leads(
     if all(lead.significant for lead in tested):
         return Outcome.WIN
     return Outcome.AHEAD
-
-
-def _measure_time(config: ConfigSummary, seconds: float) -> RowTime:
-    """Return a time with the epochs that a row's runs process in it."""
-    pace = config.group.median(
-        lambda run: run.target.seconds and (run.target.epochs or 0) / run.target.seconds
-    )
-    return RowTime(config, seconds, seconds * (pace or 0.0))
-
-
-def _add_other_rows(
-    result: Result, configs: Sequence[ConfigSummary]
-) -> tuple[RowTime, ...]:
-    """Return the times, with each other row at its measured ratio to its kind's best.
-
-    Only a lucky seed can have put a row ahead of that, so such a row gets no time.
-    """
-    times = {id(time.config): time for time in result.times}
-    for config in list_contenders(configs):
-        anchor, baseline = result.rival or result.leader, result.baseline
-        if baseline and baseline.trial.is_all_reduce == config.trial.is_all_reduce:
-            anchor = baseline
-        if id(config) in times or id(anchor) not in times:
-            continue
-        known, seconds = times[id(anchor)], median_seconds(config)
-        if 0.0 < (measured := median_seconds(known.config)) <= seconds < inf:
-            scale = known.seconds / measured
-            time = _measure_time(config, scale * seconds)
-            times[id(config)] = time._replace(is_scaled=scale != 1.0)
-    return tuple(times.values())
 
 
 def _add_remedy(result: Result, verdict: Verdict, *, can_confirm: bool) -> Result:

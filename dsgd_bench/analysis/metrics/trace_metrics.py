@@ -31,6 +31,9 @@ from dsgd_bench.analysis.metrics.sample_times import SampleTimes, measure_sample
 from dsgd_bench.analysis.metrics.shared_cores import estimate_sharing_cost
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
 from dsgd_bench.io.escape import printable
+from dsgd_bench.plugins import loader
+from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
+from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec.target_margins import average_margins
 
 if TYPE_CHECKING:
@@ -221,7 +224,28 @@ def _sum_spans_to_target(trace: "Trace") -> dict[str, float]:
     if not (seconds := target_metrics(trace).seconds):
         return {}
     is_counted = (trace["start"] < seconds) & _worker_mask(trace)[:, None]
-    return {span: float(np.nansum(trace[span][is_counted])) for span in SPANS}
+    spans = {span: float(np.nansum(trace[span][is_counted])) for span in SPANS}
+    if trace.trial.ranks_per_worker > 1 and spans["injected"]:
+        own = _mean_member_delay(trace, spans)
+        spans["waiting"] += spans["injected"] - own
+        spans["injected"] = own
+    return spans
+
+
+def _mean_member_delay(trace: "Trace", spans: dict[str, float]) -> float:
+    """Return the injected seconds as a mean over each group's ranks.
+
+    A trace has only the delay of a group's slowest rank, for which the others wait.
+    """
+    trial, workers = trace.trial, int(_worker_mask(trace).sum())
+    facts, size = slowdown_facts(trial), trial.ranks_per_worker
+    ranks = workers * size
+    slow_ranks = len([x for x in facts.named if x < ranks]) if facts.named else ranks
+    if facts.random and not loader.is_pinned(trial.slowdown.kind):
+        mean_delay = (kind_of(trial.slowdown).slowest(1) - 1) * slow_ranks / ranks
+        return min(spans["injected"], spans["compute"] * mean_delay)
+    slow_groups = max(1, len(slowed_workers(trial, workers)))
+    return spans["injected"] * slow_ranks / (slow_groups * size)
 
 
 def staging_fraction(trace: "Trace") -> float | None:

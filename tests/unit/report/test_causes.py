@@ -5,11 +5,13 @@ import re
 import pytest
 
 from dsgd_bench.analysis.metrics.goodput import FailureMetrics
+from dsgd_bench.analysis.metrics.trace_metrics import target_metrics, timing_metrics
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict_reason import find_cause
 from dsgd_bench.report.figures.key import time_split
 from tests.support.runs.known_runs import change
 from tests.support.runs.report_verdicts import make_runs, single_verdict
+from tests.support.studies.grouped_studies import simulate_all
 
 PARTS = "baseline_compute", "extra_samples", "injected", "waiting", "transfer", "rest"
 
@@ -173,3 +175,23 @@ def test_the_straggler_is_named_only_if_the_others_waited_for_it(awaited, is_nam
     loser = change(loser, "times", waited_for=awaited)
     cause = find_cause(*single_verdict(spend("sgp", compute=1.0), loser).configs)
     assert re.findall(r"\d+", str(cause)) == ["75", *["2"] * is_named]
+
+
+@pytest.mark.parametrize(
+    ("slowdown", "delay"),
+    [
+        ({"kind": "constant", "ranks": [0], "factor": 4}, 3 / 8),
+        ({"kind": "constant", "ranks": [0, 1, 5], "factor": 3}, 2 * 3 / 8),
+        ({"kind": "transient", "factor": 3, "probability": 0.25}, 2 * 0.25),
+    ],
+)
+def test_waiting_for_a_member_is_not_an_injected_delay(slowdown, delay, tmp_path):
+    """The mean delay of the 8 ranks, per second of gradients, ignores their groups."""
+    changes = {"study.ranks_per_worker": 4, "network.ranks_per_node": 4}
+    changes |= {"slowdown": slowdown, "measure.target.loss": 2.8}
+    (trace,) = simulate_all(tmp_path, changes)
+    times = timing_metrics(trace)
+    spans = times.seconds_to_target
+    assert spans["injected"] / spans["compute"] == pytest.approx(delay, rel=1e-6)
+    is_counted = trace["start"] < target_metrics(trace).seconds
+    assert sum(spans.values()) == pytest.approx(trace["duration"][is_counted].sum())

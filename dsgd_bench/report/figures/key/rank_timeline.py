@@ -2,6 +2,7 @@
 
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from matplotlib.patches import Patch
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer import main_table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.export.fields import FieldHeading, Record
@@ -72,8 +74,9 @@ def choose_timeline(
             run = config.group.first
             if run.trial.id in traces and run.times.per_step:
                 runs.append((config, run, traces[run.trial.id]))
-        if len(runs) == 2:
-            start = START_FRACTION * min(time.seconds for time in result.times)
+        shortest = min((median_seconds(config) for config, _, _ in runs), default=inf)
+        if len(runs) == 2 and shortest < inf:
+            start = START_FRACTION * shortest
             window = STEPS * max(run.times.per_step or 0.0 for _, run, _ in runs)
             return Timeline(column.place, runs, start, start + window)
     return None

@@ -1,7 +1,8 @@
-"""The figure that opens a report: each algorithm's time to target, split by cause."""
+"""The figure of the causes: each algorithm's time to target, split by cause."""
 
 import textwrap
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import NamedTuple
 
 from matplotlib.axes import Axes
@@ -10,14 +11,13 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.estimate import RowTime
-from dsgd_bench.analysis.decision.result import Basis, Result
+from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.metrics.goodput import GOODPUT
 from dsgd_bench.analysis.metrics.run_record import SPANS, span_fractions
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, result_lines, table
-from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
-from dsgd_bench.report.answer.names import name_baseline
+from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import add_legend
@@ -45,70 +45,97 @@ LABEL_CHARACTERS, TITLE_CHARACTERS = 20, 36
 MAX_AXIS_RATIO = 2.0
 """Length of an axis over the longer of the two compared times; longer bars are cut."""
 
-SCALED_ALPHA = 0.45
-
 CAPTION = (
-    "Time to target, split by cause, as the mean over the workers; a dropped rank"
-    " counts as waiting. The line marks the baseline. Where the result comes from other"
-    " seeds, so do the bars, and a pale bar keeps its measured ratio to the best rival."
+    "The runs of the table: each time to target is split by cause, as the mean over the"
+    " ranks. A dropped rank counts as waiting, and so does a rank that waits for a"
+    " slower one in its group. The line marks the baseline."
 )
 
 
 class Bar(NamedTuple):
-    """A row of one condition; without a `time`, it has no `parts` in seconds."""
+    """A cell of the answer's table; without a time, it has no `parts` in seconds."""
 
     name: str
     config: ConfigSummary | None
-    time: RowTime | None
+    seconds: float | None
     parts: dict[str, float]
+    is_leader: bool
 
 
 class Panel(NamedTuple):
-    """A condition and its bars."""
+    """A condition and its bars; the `baseline` is the bar that the line marks."""
 
     column: Column
     bars: list[Bar]
+    baseline: Bar | None
 
 
 def list_panels(columns: Sequence[Column]) -> list[Panel]:
-    """Return a panel for each line of the answer that has a time to target."""
+    """Return a panel for each condition of the answer that has a time to target."""
     shown = main_table.select_columns(columns)
-    rows = main_table.select_rows(shown)
-    rows = {x: own for x, own in rows.items() if not x.startswith(main_table.PLAIN)}
-    baseline_name, panels = name_baseline(shown), []
+    rows = {}
+    for name, configs in main_table.select_rows(shown).items():
+        is_control = any(config and config.is_control for config in configs)
+        if not (is_control or name.startswith(main_table.PLAIN)):
+            rows[name] = configs
+
+    panels = []
     for index, column in enumerate(shown):
-        result, bars = column.verdict.result, []
-        for name, configs in rows.items():
-            if any(config and config.is_control for config in configs):
-                continue
-            forms = [time for time in result.times if time.config.name == name]
-            if name.startswith(baseline_name):
-                forms = [
-                    time for time in result.times if time.config.trial.is_all_reduce
-                ]
-            if time := min(forms, key=lambda form: form.seconds, default=None):
-                bars.append(Bar(name, time.config, time, split_time(time, result)))
-            else:
-                bars.append(Bar(name, configs[index], None, {}))
-        if column.trial.target and result.times:
-            panels.append(Panel(column, bars))
+        cells = {name: configs[index] for name, configs in rows.items()}
+        panel = _build_panel(column, cells)
+        if column.trial.target and any(bar.seconds for bar in panel.bars):
+            panels.append(panel)
     return panels
 
 
-def split_time(time: RowTime, result: Result) -> dict[str, float]:
-    """Return the seconds of each of `PARTS`, by the shares of the row's own runs."""
-    group, spans = time.config.group, dict.fromkeys(SPANS, 0.0)
+def _build_panel(column: Column, cells: dict[str, ConfigSummary | None]) -> Panel:
+    result = column.verdict.result
+    configs = [config for config in cells.values() if config]
+    baseline = _find_cell(result.baseline, configs)
+    leader = _find_cell(result.leader, configs)
+    bars, baseline_bar = [], None
+    for name, config in cells.items():
+        is_leader = config is not None and config is leader
+        if config is None or not 0.0 < median_seconds(config) < inf:
+            bars.append(Bar(name, config, None, {}, is_leader))
+            continue
+        parts = split_time(config, baseline or config)
+        bars.append(Bar(name, config, median_seconds(config), parts, is_leader))
+        if config is baseline:
+            baseline_bar = bars[-1]
+    return Panel(column, bars, baseline_bar)
+
+
+def _find_cell(
+    config: ConfigSummary | None, cells: Sequence[ConfigSummary]
+) -> ConfigSummary | None:
+    """Return the cell of a compared row, whose seeds may have favored another form."""
+    if config is None:
+        return None
+    for cell in cells:
+        if cell.name == config.name:
+            return cell
+    if config.trial.is_all_reduce:
+        return next((cell for cell in cells if cell.trial.is_all_reduce), None)
+    return None
+
+
+def split_time(config: ConfigSummary, baseline: ConfigSummary) -> dict[str, float]:
+    """Return the seconds of each of `PARTS` in a row's median time to target."""
+    group, spans = config.compared, dict.fromkeys(SPANS, 0.0)
     for run in group.runs:
         for span, spent in (run.times.seconds_to_target or run.times.seconds).items():
             spans[span] += spent
         if run.reached and run.target.rule == "all-reduce":
             spans["transfer"] += run.trial.workers * (run.target.all_reduce or 0.0)
-    working = time.seconds * group.goodput_shares.get(GOODPUT, 1.0)
+    total = median_seconds(config)
+    working = total * group.goodput_shares.get(GOODPUT, 1.0)
     fractions = span_fractions(spans)
     seconds = {span: working * fractions.get(span, 0.0) for span in SPANS}
 
-    baseline = _find_time(result, result.baseline) or time
-    needed = min(1.0, baseline.epochs / time.epochs) if time.epochs else 1.0
+    epochs, needed = _count_epochs(config), 1.0
+    if epochs and median_seconds(baseline) < inf:
+        needed = min(1.0, _count_epochs(baseline) / epochs)
     parts = {
         "baseline_compute": needed * seconds["compute"],
         "extra_samples": (1 - needed) * seconds["compute"],
@@ -116,11 +143,15 @@ def split_time(time: RowTime, result: Result) -> dict[str, float]:
         "waiting": seconds["waiting"],
         "transfer": seconds["transfer"] + seconds["group"],
     }
-    return parts | {"rest": max(0.0, time.seconds - sum(parts.values()))}
+    return parts | {"rest": max(0.0, total - sum(parts.values()))}
 
 
-def _find_time(result: Result, config: ConfigSummary | None) -> RowTime | None:
-    return next((time for time in result.times if time.config is config), None)
+def _count_epochs(config: ConfigSummary) -> float:
+    """Return the epochs that a row's runs process in its median time to target."""
+    pace = config.compared.median(
+        lambda run: run.target.seconds and (run.target.epochs or 0) / run.target.seconds
+    )
+    return median_seconds(config) * (pace or 0.0)
 
 
 def draw(panels: Sequence[Panel], per_row: int = PANELS_PER_ROW) -> Figure:
@@ -151,33 +182,26 @@ def draw(panels: Sequence[Panel], per_row: int = PANELS_PER_ROW) -> Figure:
     handles = [
         Patch(color=color, label=label.format(baseline))
         for part, (label, color) in PARTS.items()
-        if any(bar.time and bar.parts[part] > 1e-6 * bar.time.seconds for bar in bars)
+        if any(bar.seconds and bar.parts[part] > 1e-6 * bar.seconds for bar in bars)
     ]
-    if any(bar.time and bar.time.is_scaled for bar in bars):
-        handles.append(
-            Patch(fill=False, linewidth=0, label="pale: scaled from the runs")
-        )
     add_legend(figure, handles)
     return figure
 
 
 def _plot_bars(axes: Axes, panel: Panel) -> None:
-    result = panel.column.verdict.result
     unit, unit_seconds = table.choose_unit([panel.column])
-    compared = (
-        _find_time(result, x) for x in (result.rival, result.baseline, result.leader)
-    )
-    longest = max(bar.time.seconds for bar in panel.bars if bar.time)
-    reference = max((time.seconds for time in compared if time), default=longest)
-    limit = min(1.22 * longest, MAX_AXIS_RATIO * reference) / unit_seconds
-    baseline = _find_time(result, result.baseline)
-    line = baseline.seconds / unit_seconds if baseline else 0.0
+    times = [bar.seconds for bar in panel.bars if bar.seconds]
+    line = (panel.baseline and panel.baseline.seconds) or 0.0
+    # The axis must hold the baseline and the fastest of the other rows.
+    others = [x.seconds for x in panel.bars if x.seconds and x is not panel.baseline]
+    reference = max(line, min(others, default=0.0))
+    limit = min(1.22 * max(times), MAX_AXIS_RATIO * reference) / unit_seconds
+    line /= unit_seconds
 
     boxes, colors = [], []
     for y, bar in enumerate(panel.bars):
-        if bar.time is None:
-            outcome = describe_outcome(bar.config) if bar.config else table.NOT_RUN
-            text = "not compared" if outcome == REACHED else outcome
+        if bar.seconds is None:
+            text = table.format_cell(bar.config, unit_seconds)
             axes.text(0.02 * limit, y, text, va="center", style="italic", size=9)
             continue
         left = 0.0
@@ -186,7 +210,7 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
             boxes.append(
                 [(left, y - 0.4), (right, y - 0.4), (right, y + 0.4), (left, y + 0.4)]
             )
-            colors.append((PARTS[part][1], SCALED_ALPHA if bar.time.is_scaled else 1.0))
+            colors.append(PARTS[part][1])
             left = right
         text, x = table.format_time(left), left
         if left > limit:
@@ -202,17 +226,16 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
             ha="right" if is_cut else "left",
             va="center",
             size=9,
-            weight="bold" if bar.config is result.leader else "normal",
+            weight="bold" if bar.is_leader else "normal",
             bbox={"facecolor": style.BACKGROUND, "linewidth": 0, "pad": 0.6},
         )
     axes.add_collection(PolyCollection(boxes, facecolors=colors, linewidths=0))
     if line:
         axes.axvline(line, color=style.TEXT_COLOR, linewidth=0.8)
-    basis = f"{result.seeds} {result.basis.value}" if result.seeds > 1 else ""
-    if result.basis is Basis.NEW_SEEDS:
-        basis = "all seeds"
-    label = f"{table.UNIT_NAMES.get(unit, unit)} to target"
-    axes.set_xlabel(f"{label} ({basis})" if basis else label, size=9)
+    runs = [len(bar.config.compared.runs) for bar in panel.bars if bar.config]
+    evidence = "one run" if max(runs) == 1 else "median of the runs"
+    label = f"{table.UNIT_NAMES.get(unit, unit)} to target ({evidence})"
+    axes.set_xlabel(label, size=9)
     axes.set_xlim(0, limit)
     axes.locator_params(axis="x", nbins=5)
     axes.tick_params(axis="y", length=0)
@@ -223,7 +246,10 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
     """Write the condition above its result."""
     size, result = pluralize(column.size, column.unit), column.verdict.result
     place = ", ".join(filter(None, (column.phrase, size if has_sizes else ""))) or size
-    text = textwrap.fill(result_lines.summarize_result(result), TITLE_CHARACTERS)
+    text = result_lines.summarize_result(result)
+    if result.basis is Basis.SIMULATED_SEEDS:  # the bars of one run may disagree
+        text += f" over {result.seeds} seeds"
+    text = textwrap.fill(text, TITLE_CHARACTERS)
     axes.annotate(
         text,
         (0, 1),
@@ -239,18 +265,19 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
 
 def records(panels: Sequence[Panel]) -> Iterator[Record]:
     """Yield the time and the parts of each bar."""
-    for column, bars in panels:
-        result = column.verdict.result
-        for name, config, time, parts in bars:
+    for column, bars, _ in panels:
+        has_winner = column.verdict.result.winner is not None
+        for name, config, seconds, parts, is_leader in bars:
             yield {
                 FieldHeading("condition"): column.phrase,
                 FieldHeading("ranks"): column.trial.ranks,
                 FieldHeading("name"): name,
                 FieldHeading("algorithm"): config and config.algorithm,
                 FieldHeading("trial_id"): config and config.trial.id,
-                FieldHeading("is_winner"): bool(time and config is result.winner),
-                FieldHeading("basis"): result.basis.value,
-                FieldHeading("is_scaled"): time and time.is_scaled,
-                FieldHeading("time", "s"): time and time.seconds,
+                FieldHeading("is_winner"): has_winner and is_leader,
+                # Scripts may read these two columns, although they no longer vary.
+                FieldHeading("basis"): Basis.RUNS.value,
+                FieldHeading("is_scaled"): False if seconds else None,
+                FieldHeading("time", "s"): seconds,
                 **{FieldHeading(part, "s"): parts.get(part) for part in PARTS},
             }

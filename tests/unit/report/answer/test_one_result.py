@@ -1,8 +1,10 @@
 """Generated studies, in which the line, the first figure and the JSON must agree."""
 
 import json
+import math
 import random
 import re
+import statistics
 from collections import Counter
 from dataclasses import replace
 from math import exp
@@ -88,19 +90,18 @@ def check_study(verdict):
     if field["outcome"] not in ("unreliable", "no winner"):
         assert verdict.sentence.startswith(stated)
     assert not re.search(r"\b0\.\d+ (\(.*?\) )?times as fast", stated)
-    marked = [bar["algorithm"] for bar in bars if bar["is_winner"]]
-    assert marked == ([field["winner"]] if field["winner"] else [])
+    rows = {config.algorithm: config.name for config in verdict.configs}
+    marked = [rows[bar["algorithm"]] for bar in records if bar["is_winner"]]
+    assert marked == ([rows[field["winner"]]] if field["winner"] else [])
     if field["leader"]:
-        times = {bar["algorithm"]: bar["time"] for bar in bars}
-        assert times[field["leader"]] == min(times.values())
         (leader,) = (x for x in verdict.configs if x.algorithm == field["leader"])
         name = "all-reduce" if leader.trial.is_all_reduce else leader.name
         subject = re.split(" (is|was|has) ", stated)[0]
         assert subject.lower().endswith(name.lower())
-    if field["basis"] == "simulated seeds":
-        times = {bar["algorithm"]: bar["time"] for bar in bars}
-        ratio = times[field["baseline"]] / times[field["rival"]]
-        assert ratio == pytest.approx(field["speedup"])
+    for bar in bars:  # whatever the basis of the result
+        (row,) = (x for x in verdict.configs if x.algorithm == bar["algorithm"])
+        times = [run.target.seconds or math.inf for run in row.compared.runs]
+        assert bar["time"] == pytest.approx(statistics.median(times))
 
 
 def test_the_line_the_figure_and_the_field_name_the_same_winner():
