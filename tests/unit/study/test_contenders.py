@@ -1,0 +1,181 @@
+"""``--contenders``: the omission of forms, the further rounds, and a whole sweep."""
+
+import json
+import math
+
+import pytest
+from msgspec import structs
+
+import dsgd_bench as db
+from dsgd_bench.cli import dispatch
+from dsgd_bench.config.cells import open_forms
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.report.export.summary_files import to_json
+from dsgd_bench.study import contender_rounds, form_probes, node_choice
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.trials import TrialLocator
+
+pytestmark = pytest.mark.usefixtures("no_figures")
+
+CHANGES = {
+    "forms.contenders": True,
+    "study.ranks": 4,
+    "axes.algorithms": ["sgp", "adpsgd"],
+    "axes.slowdowns": ["none", "delays"],
+}
+
+DELAYS = "heavy-tailed"
+
+
+@pytest.fixture(scope="module")
+def forms():
+    """The trials in their forms, by slowdown, algorithm and accumulation."""
+    made = map(open_forms.take_place, db.read_study("sweep", CHANGES).trials)
+    return {
+        (x.slowdown.kind, x.algorithm.kind, x.compute.accumulation): x
+        for x in made
+        if x.contends
+    }
+
+
+def price(forms, **seconds):
+    """Return the costs of the forms under delays that keywords such as sgp_1 name."""
+    costs = {}
+    for name, cost in seconds.items():
+        kind, count = name.split("_")
+        costs[name] = forms[DELAYS, kind, int(count)], cost
+    return costs
+
+
+def test_each_side_keeps_the_forms_within_15_percent_of_its_best(forms):
+    costs = price(
+        forms, allreduce_1=11.6, allreduce_2=10, allreduce_4=11.4, sgp_1=2, adpsgd_1=1
+    )
+    reason = "pilot: probes predict {} times the time of the best {}"
+    assert node_choice.find_losers(costs) == {
+        "allreduce_1": reason.format("1.16", "all-reduce"),
+        "sgp_1": reason.format("2.00", "rival"),
+    }
+
+
+def test_conditions_do_not_compete(forms):
+    costs = price(forms, sgp_1=9) | {"fast": (forms["none", "adpsgd", 1], 1)}
+    assert not node_choice.find_losers(costs)
+
+
+def test_a_row_without_a_prediction_trains_its_largest_accumulation(forms):
+    costs = price(
+        forms, allreduce_1=math.inf, allreduce_2=math.inf, sgp_1=math.inf, adpsgd_1=1
+    )
+    assert set(node_choice.find_losers(costs)) == {"allreduce_1"}
+
+
+@pytest.mark.parametrize("cost", [0.1, 10])
+def test_a_required_row_is_not_omitted_and_omits_no_other(forms, cost):
+    sgp = forms[DELAYS, "sgp", 1]
+    required = structs.replace(sgp, choice=structs.replace(sgp.choice, role="required"))
+    costs = price(forms, adpsgd_1=1) | {"added": (required, cost)}
+    assert not node_choice.find_losers(costs)
+
+
+@pytest.mark.parametrize(
+    ("measured", "challengers"),
+    [
+        ({1: 2.29}, []),
+        ({1: 2.31}, [2]),
+        ({1: 9, 2: 3.4}, [2]),
+        ({1: 3.4, 2: 9}, [2]),
+        ({1: 9, 2: 3.5}, [2, 4]),
+        ({1: 9, 2: 9, 4: 9}, [2, 4]),
+        ({}, []),
+    ],
+)
+def test_a_slow_side_trains_its_next_form_at_most_twice(
+    forms, measured, challengers, tmp_path, monkeypatch
+):
+    """Forms predicted at 2 and 3 s train if the best time exceeds 2.3 and 3.45 s."""
+    costs = price(forms, allreduce_1=1, allreduce_2=2, allreduce_4=3, allreduce_8=4)
+    places = TrialLocator(tmp_path)
+    for count in measured:
+        folder = places.of(forms[DELAYS, "allreduce", count])
+        folder.path.mkdir()
+        folder.ready.touch()
+    monkeypatch.setattr(
+        contender_rounds,
+        "_measure_time",
+        lambda repeats, _: measured[repeats[0].compute.accumulation],
+    )
+    losers = node_choice.find_losers(costs)
+    found = contender_rounds.find_challengers(costs, losers, places, ())
+    assert found == {f"allreduce_{count}" for count in challengers}
+
+
+def test_a_failed_contender_is_replaced(forms, tmp_path):
+    costs = price(forms, adpsgd_1=1, sgp_1=2)
+    failed = [trial_id(costs["adpsgd_1"][0])]
+    places = TrialLocator(tmp_path)
+    found = contender_rounds.find_challengers(costs, ["sgp_1"], places, failed)
+    assert found == {"sgp_1"}
+
+
+SHORT = {
+    "axes.slowdowns": ["10x"],
+    "forms.accumulation": [1],
+    "measure.target.loss": 1.9,
+    "study.budget.samples": 400,
+}
+
+
+def simulate(results, changes=None):
+    study = db.read_study("sweep", CHANGES | SHORT | (changes or {}))
+    db.simulate(study, results=results, progress=False)
+    return results / "sweep"
+
+
+def list_kinds(folder, marker):
+    found = [x for x in trials.find(folder) if getattr(x, marker).exists()]
+    return sorted(trials.read_trial(x).algorithm.kind for x in found)
+
+
+@pytest.mark.slow
+def test_rows_that_wait_for_a_straggler_are_omitted_with_their_throughput(tmp_path):
+    folder = simulate(tmp_path)
+    assert {"allreduce", "sgp"} <= set(list_kinds(folder, "omitted"))
+    assert "adpsgd" in list_kinds(folder, "ready")
+    (report,) = db.load(tmp_path).report.studies
+    assert not report.missing
+    assert not [x for x in report.warnings if x.kind == "omitted-forms"]
+
+    (summary,) = json.loads(to_json([report], ""))["studies"]
+    (sgp,) = [x for x in summary["omitted"] if x["row"] == "SGP"]
+    # Four ranks take 2 samples each in the straggler's 40 ms.
+    assert sgp["predicted_samples_per_second"] == pytest.approx(200, rel=0.05)
+    assert "the best rival" in sgp["reason"]
+    assert "SGP" not in {point["row"] for point in summary["points"]}
+
+
+@pytest.mark.slow
+def test_the_predictions_stand_and_an_added_row_trains(tmp_path, monkeypatch):
+    folder = simulate(tmp_path)
+    finished = list_kinds(folder, "ready")
+    monkeypatch.delattr(form_probes._Choices, "_time_forms")
+    simulate(tmp_path, {"benchmark.add": ["sgp"]})
+    assert list_kinds(folder, "ready") == sorted([*finished, "sgp"])
+
+
+@pytest.mark.slow
+def test_a_full_sweep_and_the_contenders_have_separate_answers(tmp_path):
+    simulate(tmp_path, {"forms.contenders": False})
+    simulate(tmp_path)
+    (report,) = db.load(tmp_path).report.studies
+    assert "SGP" not in {config.name for config in report.selected.configs}
+
+
+@pytest.mark.parametrize("command", ["run", "simulate", "submit"])
+def test_tuning_is_rejected(command, tmp_path, capsys):
+    options = ["--contenders", "--tune", "--results", str(tmp_path)]
+    options += ["--algorithms", "sgp", "--slowdowns", "none"]
+    machine = ["--machine", "slurm-cpu"] if command == "submit" else []
+    assert dispatch.main([command, "sweep", *options, *machine]) == 2
+    assert "use only one of the two" in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
