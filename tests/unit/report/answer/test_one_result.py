@@ -90,7 +90,8 @@ def check_study(verdict):
     if field["outcome"] not in ("unreliable", "no winner"):
         assert verdict.sentence.startswith(stated)
     assert not re.search(r"\b0\.\d+ (\(.*?\) )?times as fast", stated)
-    rows = {config.algorithm: config.name for config in verdict.configs}
+    # All-reduce has one bar, whose form may differ from the best on other seeds.
+    rows = {x.algorithm: x.trial.is_all_reduce or x.name for x in verdict.configs}
     marked = [rows[bar["algorithm"]] for bar in records if bar["is_winner"]]
     assert marked == ([rows[field["winner"]]] if field["winner"] else [])
     if field["leader"]:
