@@ -111,6 +111,7 @@ class PluginProblem(ProblemExtras):
                     "gradient(x, indices, out)"
                 )
         self.name, self._instance, self.dtype = name, instance, dtype
+        self._project = loader.running(name)
         self.samples = self._read_count("samples", "training samples")
         self.dimension = self._read_count("dimension", "model parameters")
         self.shapes = ((self.dimension,),)
@@ -196,7 +197,8 @@ class PluginProblem(ProblemExtras):
     ) -> float:
         """Write the mean gradient over `indices` into `out`; return the mean loss."""
         try:
-            returned = self._instance.gradient(x, indices, out)
+            with self._project:
+                returned = self._instance.gradient(x, indices, out)
         except Exception as error:
             if not self._has_diverged(error, x, "gradient", indices, out):
                 raise
@@ -228,7 +230,8 @@ class PluginProblem(ProblemExtras):
     def _evaluate_model(self, x: Array) -> Evaluation:
         if self.has_evaluate:
             try:
-                returned = self._instance.evaluate(x)
+                with self._project:
+                    returned = self._instance.evaluate(x)
             except Exception as error:
                 if not self._has_diverged(error, x, "evaluate"):
                     raise

@@ -13,7 +13,7 @@ from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import plan
+from dsgd_bench.study import problem_cache
 from dsgd_bench.trace import open_trace, trials
 
 
@@ -28,7 +28,8 @@ def check(study: Study, folder: Path) -> None:
         key = _identify(stored)
         if key not in own or not (earlier := _read_parameters(stored, path)):
             continue
-        current = plan.build_problem(own.pop(key)).dimension
+        problem_cache.release()  # a session may have built it before the edit
+        current = problem_cache.build_problem(own.pop(key)).dimension
         if current != earlier:
             raise ConfigError(
                 f"the model has {current:,} parameters, but {earlier:,} in the trials "
