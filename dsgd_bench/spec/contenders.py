@@ -10,6 +10,11 @@ from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveFloat
 Role = Literal["", "candidate", "required"]
 """A ``candidate`` trains only if it could win, and a ``required`` form always does."""
 
+SEARCH_SEEDS = tuple(2**62 + 10**6 + 100 + index for index in range(3))
+"""The seeds of the contenders' searches. Those of studies and pilots are lower, so a
+rate that was lucky in the pilot gets no second chance.
+"""
+
 MISS_FACTOR = 1.3
 """A run that misses the target counts as this multiple of its budget."""
 

@@ -21,7 +21,7 @@ from dsgd_bench.errors import TraceError
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
-from dsgd_bench.spec.contenders import RateSearch
+from dsgd_bench.spec.contenders import SEARCH_SEEDS, RateSearch
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -39,9 +39,6 @@ from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import HOLD_FACTOR, MEDIAN_FACTOR, Outcome
 from dsgd_bench.trace import open_trace, trials
 from dsgd_bench.trace.trials import SEARCHES, TrialLocator
-
-FIRST_SEED = search_runs.FIRST_SEARCH_SEED + 100
-"""The pilot's seeds are lower, so a rate that was lucky there gets no second chance."""
 
 TIE = 0.05
 """A lower rate that needs only this much more is chosen, because it is safer."""
@@ -291,7 +288,7 @@ def _build_runs(trial: Trial, lr: float, limit: float) -> list[Trial]:
         choice=None,
     )
     run = workload_search.cut_short(run, limit)
-    seeds = range(FIRST_SEED, FIRST_SEED + _count_seeds(trial))
+    seeds = SEARCH_SEEDS[: _count_seeds(trial)]
     return [structs.replace(run, seed=seed) for seed in seeds]
 
 

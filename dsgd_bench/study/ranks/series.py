@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dsgd_bench.batch import job_env
+from dsgd_bench.spec.contenders import SEARCH_SEEDS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
@@ -44,10 +45,13 @@ def identify_series(trial: Trial, machine: Machine) -> Hashable | None:
     """
     if launch.has_custom_launcher(machine) or job_env.job_variables().job:
         return None  # a site's launcher may drop the input, or hold back the output
-    if trial.sources or trial.problem.kind == "torch":
-        return None  # the user's code may keep state in its process
     if trial.env:
         return None  # the settings must alternate, so that a drift favors none
+    if trial.seed in SEARCH_SEEDS and trial.compute.device == "cpu":
+        # These runs are many and short, and their times are not used.
+        return _identify_block(trial), repr(trial.problem), *sorted(trial.sources)
+    if trial.sources or trial.problem.kind == "torch":
+        return None  # the user's code may keep state in its process
     if trial.benchmark is not None:
         return None  # its order and conditions are the same in every release
     return _identify_block(trial)
