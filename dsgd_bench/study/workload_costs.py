@@ -94,45 +94,69 @@ def estimate(
     ConfigError
         If the changes do not suit the study.
     """
-    machine, batch = setup.machine or Machine(), duration.find_plain(study).rank_batch
+    timing = _Timing(study, setup.machine or Machine(), seconds)
     study, pilot_runs = _forecast_pilot(study, setup, changes)
-
-    def estimate_costs(trials: Sequence[Trial]) -> list[plan.TrialCost]:
-        costs = []
-        for trial in sorted(trials, key=lambda trial: repr(trial.problem)):
-            # Another seed would build the workload again, and cost the same.
-            timed = structs.replace(trial, seed=study.trials[0].seed)
-            if not trial.compute.parameters:
-                timed = duration.with_seconds(timed, seconds * trial.rank_batch / batch)
-            costs.append(plan.estimate_cost(timed, machine=machine))
-        return plan.apply_probes(costs)
-
-    def add_runs(costs: Iterable[plan.TrialCost], repeats: int = 1) -> Stage:
-        stages = []
-        for cost in costs:
-            spent = durations.split_trial(cost, machine)
-            stages += [_build_stage(1, spent, cost.trial.mpi_ranks)] * repeats
-        return add_stages(stages)
-
     simulated = [run for run in pilot_runs if run.network and durations.can_time(run)]
     if simulated:
         cpu_seconds = sum(filter(None, durations.estimate_trials(simulated)))
         pilot = _build_stage(len(simulated), Duration(training=cpu_seconds), ranks=1)
     else:
-        pilot = add_runs(estimate_costs(pilot_runs))
+        pilot = timing.add_runs(timing.estimate_costs(pilot_runs))
+    return timing.estimate_stages(_list_unsettled(study, setup))._replace(pilot=pilot)
 
-    costs = estimate_costs(_list_unsettled(study, setup))
-    probes = []
-    for cost in costs:
-        spent = durations.split_probes(cost, machine)
-        probes.append(_build_stage(cost.probes, spent, cost.trial.mpi_ranks))
-    return SweepCost(
-        pilot,
-        add_stages(probes),
-        add_runs(estimate_costs(list_search_runs(costs))),
-        add_runs(cost for cost in costs if not cost.is_omitted),
-        add_runs(list_leaders(costs), NEW_SEEDS),
-    )
+
+def estimate_job(
+    study: Study, trials: Sequence[Trial], machine: Machine, *, confirms: bool
+) -> float | None:
+    """Return the seconds of some trials with their probes, searches and confirmation.
+
+    They are None if the gradient time is unknown.
+    """
+    seconds = find_gradient_seconds(study)
+    if seconds is None:
+        return None
+    stages = _Timing(study, machine, seconds).estimate_stages(trials)
+    return stages.total(confirms=confirms).seconds
+
+
+class _Timing(NamedTuple):
+    """The costs of runs, if a gradient of a study's plain trials takes `seconds`."""
+
+    study: Study
+    machine: Machine
+    seconds: float
+
+    def estimate_stages(self, trials: Sequence[Trial]) -> SweepCost:
+        """Return the stages that follow the pilot."""
+        costs, probes = self.estimate_costs(trials), []
+        for cost in costs:
+            spent = durations.split_probes(cost, self.machine)
+            probes.append(_build_stage(cost.probes, spent, cost.trial.mpi_ranks))
+        return SweepCost(
+            Stage(),
+            add_stages(probes),
+            self.add_runs(self.estimate_costs(list_search_runs(costs))),
+            self.add_runs(cost for cost in costs if not cost.is_omitted),
+            self.add_runs(list_leaders(costs), NEW_SEEDS),
+        )
+
+    def estimate_costs(self, trials: Sequence[Trial]) -> list[plan.TrialCost]:
+        batch, costs = duration.find_plain(self.study).rank_batch, []
+        for trial in sorted(trials, key=lambda trial: repr(trial.problem)):
+            # Another seed would build the workload again, and cost the same.
+            timed = structs.replace(trial, seed=self.study.trials[0].seed)
+            if not trial.compute.parameters:
+                seconds = self.seconds * trial.rank_batch / batch
+                timed = duration.with_seconds(timed, seconds)
+            costs.append(plan.estimate_cost(timed, machine=self.machine))
+        return plan.apply_probes(costs)
+
+    def add_runs(self, costs: Iterable[plan.TrialCost], repeats: int = 1) -> Stage:
+        stages = []
+        for cost in costs:
+            spent = durations.split_trial(cost, self.machine)
+            stages += [_build_stage(1, spent, cost.trial.mpi_ranks)] * repeats
+        return add_stages(stages)
 
 
 def _forecast_pilot(

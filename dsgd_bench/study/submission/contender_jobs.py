@@ -6,20 +6,29 @@ even finished and omitted ones, and arrives at the choices of the jobs before it
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
+from msgspec import structs
+
+from dsgd_bench.batch.groups import TrialGroup
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import contender_rounds, node_choice
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import TrialLocator
 
 
-def add_competitors(study: Study, to_submit: Sequence[Trial]) -> list[Trial]:
-    """Return the trials with all others of each size at which some of them contend."""
+def add_competitors(study: Study, group: TrialGroup) -> TrialGroup:
+    """Return a single job with all trials of its size, if some of its own contend."""
     # The further seeds of --confirm take their forms from the first ones.
     repeats = study.tables.get("study", {}).get("repeats", 1)
-    sizes = {_size(x) for x in to_submit if x.contends and x.repeat < repeats}
-    others = [trial for trial in to_submit if _size(trial) not in sizes]
-    return others + [trial for trial in study.trials if _size(trial) in sizes]
+    if not any(trial.contends and trial.repeat < repeats for trial in group.trials):
+        return group
+    size = group.ranks, group.trials[0].nodes
+    listed = tuple(x for x in study.trials if (x.mpi_ranks, x.nodes) == size)
+    batch = group.batch
+    if batch.array > 1:  # its stages follow each other
+        batch = structs.replace(batch, array=1)
+    return replace(group, trials=listed, batch=batch)
 
 
 def find_reopened(planned: Sequence[Trial], places: TrialLocator) -> list[Trial]:
@@ -43,7 +52,3 @@ def find_reopened(planned: Sequence[Trial], places: TrialLocator) -> list[Trial]
     losers -= contender_rounds.find_challengers(costs, losers, places, failed=())
     reopened += [planned[key] for key in costs if key not in losers]
     return [trial for trial in reopened if places.of(trial).omitted.exists()]
-
-
-def _size(trial: Trial) -> tuple[int, int]:
-    return trial.mpi_ranks, trial.nodes

@@ -34,7 +34,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import format_gib
 from dsgd_bench.spec.network import AVERAGING_CORES
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import lock, plan
+from dsgd_bench.study import lock, plan, workload_costs
 from dsgd_bench.study.form_probes import advise_probes
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.failed_forms import identify_form
@@ -188,7 +188,7 @@ def plan_submission(
             *unknown_state_notes(job_records, job_states),
             *describe_replaced_jobs(submission, job_records, job_states),
             *advise_probes(to_submit, sum(group.seconds or 0 for group in groups)),
-            *_describe_added_runs(groups),
+            *_describe_added_runs(groups, submission.study),
             *_describe_benchmark(to_submit, submission),
             *([UNFIT_NOTE] if unfit and not reopened else []),
         ),
@@ -204,14 +204,14 @@ def _requests_other_nodes(submission: Submission, folder: TrialFolder) -> bool:
     return False
 
 
-def _describe_added_runs(groups: Sequence[TrialGroup]) -> Iterator[str]:
+def _describe_added_runs(groups: Sequence[TrialGroup], study: Study) -> Iterator[str]:
     """Yield a note on the runs that the jobs' estimates include, but not the counts."""
     added = []
     if any(trial.is_open for group in groups for trial in group.trials):
         added.append("short probes before the trials")
     has_contenders = any(x.contends for group in groups for x in group.trials)
-    if has_contenders:
-        added.append("a workload's searches of learning rates")
+    if has_contenders and workload_costs.is_workload_sweep(study):
+        added.append("the searches of learning rates")
     if any(group.confirms for group in groups):
         added.append(f"{2 * NEW_SEEDS} more trials for each condition to confirm")
     if added:
@@ -331,8 +331,8 @@ def _group_by_size(
     submission: Submission, to_group: Sequence[Trial]
 ) -> list[TrialGroup]:
     """Group trials by their numbers of ranks and nodes, in ascending order."""
+    batch = submission.batch
     by_size: dict[tuple[int, int], list[plan.TrialCost]] = {}
-    to_group = contender_jobs.add_competitors(submission.study, to_group)
     study = structs.replace(submission.study, trials=tuple(to_group))
     for cost in estimate_job_costs(study, submission.machine):
         by_size.setdefault((cost.trial.mpi_ranks, cost.trial.nodes), []).append(cost)
@@ -346,9 +346,6 @@ def _group_by_size(
         checkpoints = [disk_use.estimate_checkpoint_bytes(cost) for cost in members]
         resumes = submission.machine.when_stopped != "rerun"
         added = _estimate_confirmations(submission, members)
-        batch = submission.batch
-        if batch.array > 1 and any(cost.trial.contends for cost in members):
-            batch = structs.replace(batch, array=1)  # its stages follow each other
         group = TrialGroup(
             trials=tuple(cost.trial for cost in members),
             seconds=None if seconds is None else seconds + added,
@@ -357,7 +354,18 @@ def _group_by_size(
             result_bytes=_sum_if_known(results),
             checkpoint_bytes=max(checkpoints) if resumes else 0.0,
         )
-        groups.append(add_confirmation(submission, group, costs))
+        open_trials = group.trials
+        group = contender_jobs.add_competitors(submission.study, group)
+        group = add_confirmation(submission, group, costs)
+        if workload_costs.is_workload_sweep(study):  # with its set-up and evaluation
+            seconds = workload_costs.estimate_job(
+                submission.study,
+                open_trials,
+                submission.machine,
+                confirms=group.confirms,
+            )
+            group = replace(group, seconds=seconds or group.seconds)
+        groups.append(group)
     return groups
 
 
