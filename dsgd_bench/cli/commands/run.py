@@ -192,11 +192,12 @@ def _record_pending(
 ) -> AbstractContextManager[None]:
     """Record the trials that are to run, unless ``submit`` has listed them."""
     from dsgd_bench.config import nodes
+    from dsgd_bench.study import running_commands
     from dsgd_bench.study.ranks import stopping
     from dsgd_bench.trace import command_record, pending
 
     if arguments.confirm and command_record.adds_repeats(study):
-        return pending.recorded(study, arguments.results)
+        return running_commands.recorded(study, arguments.results)
     if arguments.trials and not study.tables:  # a job's snapshot
         return nullcontext()
     stopping.check_job_not_ended()  # before anything is written
@@ -207,7 +208,9 @@ def _record_pending(
         return nullcontext()
     is_part = bool(arguments.ranks or arguments.nodes) or nodes.takes_all_ranks(study)
     line = format_command_line(arguments)
-    return pending.recorded(study, arguments.results, is_part=is_part, line=line)
+    return running_commands.recorded(
+        study, arguments.results, is_part=is_part, line=line
+    )
 
 
 def _read_inputs(
