@@ -24,7 +24,6 @@ def add_confirm_option(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--confirm",
         action="store_true",
-        help="test the best rival against the best all-reduce on six new seeds, where "
-        "either leads at the largest size, and with --contenders in every condition; "
-        "it can also be added afterwards",
+        help="repeat the best rival and the best all-reduce of the largest size on six "
+        "new seeds, where either leads, or with --contenders in every condition",
     )
