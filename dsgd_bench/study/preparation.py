@@ -51,12 +51,14 @@ def prepare_study(
     *,
     fits_job: bool = False,
     fits_gpus: bool = True,
+    is_fitted: bool = False,
 ) -> Study:
     """Return a study with its sizes, device, pilot's choices, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_gpus`, so are a shipped sweep's default sizes at which ranks would share GPUs,
-    and under ``forms.contenders`` all but the largest of them.
+    and under ``forms.contenders`` all but the largest of them. A study that
+    `is_fitted` keeps its sizes and its device, as in the job of its pilot.
     Inside an MPI job, this is collective.
 
     Raises
@@ -71,7 +73,7 @@ def prepare_study(
         machine = requested_gpus.add_job_gpus(machine)
 
     # The pilot runs on the study's device, for its sizes and forms.
-    if is_measured:
+    if is_measured and not is_fitted:
         study = requested_gpus.measure_on_gpus(study, machine)
         if fits_gpus:
             study = _fit_to_gpus(study, site, machine)
