@@ -247,12 +247,9 @@ def _describe_uncovered(costs: "Sequence[TrialCost]") -> Iterator[str]:
         if trial.problem.kind == "message":  # a simulation has its own vector
             dimension = trial.problem.settings["dimension"]
         if trial.marks_gradients and dimension < MIN_DIMENSION:
-            setting = benchmark_options.WIDER_TEMPLATE
-            example = f" (for the unedited template, add --set {setting})"
             yield (
                 f"no algorithm will be ranked, because the model has only {dimension} "
                 f"parameters: use one with at least {MIN_DIMENSION:,}"
-                f"{example if trial.problem.kind == 'torch' else ''}"
             )
         elif trial.marks_gradients and (reason := explain_exclusion(trial, dimension)):
             algorithm = ALGORITHMS[trial.algorithm.kind]

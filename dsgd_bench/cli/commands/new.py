@@ -9,7 +9,6 @@ from pathlib import Path
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
-from dsgd_bench.cli.benchmark_options import WIDER_TEMPLATE
 from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
@@ -132,12 +131,10 @@ def write_problem(arguments: argparse.Namespace) -> int:
 def write_workload(arguments: argparse.Namespace) -> int:
     """Write the commented PyTorch workload template."""
     file = _copy_template(shipped.PLUGIN_TEMPLATES / "my_workload.py", arguments.file)
-    settings = ("problem.kind=torch", f"problem.workload={file}:make")
-    options = (word for setting in settings for word in ("--set", setting))
-    _print_next_step(file, "plan", "smoke", *options)
-    _print_benchmark_step(
-        "run", "standard", "--workload", f"{file}:make", "--set", WIDER_TEMPLATE
-    )
+    workload = "--workload", f"{file}:make"
+    options = "--optimizer", "adamw", "--batch", "2", "--contenders", "--confirm"
+    _print_next_step(file, "run", "sweep", *workload, *options)
+    _print_benchmark_step("run", "standard", *workload)
     return 0
 
 

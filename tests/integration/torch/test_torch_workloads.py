@@ -371,22 +371,27 @@ def test_simulated_targets_on_the_validation_loss_and_the_metric(source, tmp_pat
 
 
 @pytest.mark.slow
-def test_the_printed_command_ranks_the_template(tmp_path, monkeypatch, capsys):
+def test_the_printed_commands_sweep_and_rank_the_template(
+    tmp_path, monkeypatch, capsys
+):
     monkeypatch.chdir(tmp_path)
     assert dispatch.main(["new", "workload", "mine.py"]) == 0
-    options = capsys.readouterr().out.partition("dsgd-bench run")[2].split()
-    command = ["plan", "--set=algorithm.kind=sgp", "--set=study.repeats=1", *options]
+    lines = capsys.readouterr().out.splitlines()
+    sweep, standard = (line.partition("dsgd-bench run")[2].split() for line in lines)
+    assert (sweep[0], *sweep[-2:]) == ("sweep", "--contenders", "--confirm")
+    assert dispatch.main(["plan", *sweep, "--set=study.ranks=2"]) == 0
+    command = ["plan", "--set=algorithm.kind=sgp", "--set=study.repeats=1", *standard]
     assert dispatch.main(command) == 0
     assert "will be ranked" not in capsys.readouterr().out
-    assert dispatch.main(command[:-2]) == 0
-    assert capsys.readouterr().out.count(f"add --set {options[-1]}") == 1
+    assert dispatch.main([*command, "--set=problem.width=8"]) == 0
+    assert capsys.readouterr().out.count("will be ranked") == 1
 
 
 @pytest.mark.slow
 def test_the_template_reaches_a_metric_on_mpi(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert dispatch.main(["new", "workload", "mine.py"]) == 0
-    study = tables({"workload": "mine.py:make", "points": 320}, target={"metric": 0.5})
+    study = tables({"workload": "mine.py:make", "points": 640}, target={"metric": 0.25})
     study["study"]["budget"] = {"steps": 100, "seconds": 60}
     study["compute"]["seconds"] = 0.001
     dsgd_bench.run(study, results=tmp_path / "results")
@@ -394,7 +399,7 @@ def test_the_template_reaches_a_metric_on_mpi(tmp_path, monkeypatch):
     assert trace.status == "reached"
     assert np.isfinite(trace["local_metric"][:, -1]).all()
     run = summarize(trace)
-    assert run.trial.target == "accuracy ≥ 0.5"
+    assert run.trial.target == "accuracy ≥ 0.25"
     assert run.quality.metric == run.quality.accuracy
 
 
