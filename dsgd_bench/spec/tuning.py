@@ -142,6 +142,8 @@ class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
         ``optimizer.family`` by ``optimizer.kind``.
     target_steps : int
         All-reduce's planned steps to the target; 0 if they are unknown.
+    keeps_steps : bool
+        Whether those steps are an earlier command's, and neither written nor default.
     """
 
     target_loss: FiniteFloat | None = None
@@ -150,6 +152,7 @@ class PilotSpec(Struct, frozen=True, forbid_unknown_fields=True):
     sample: SampleSize | None = None
     families: dict[str, Family] = {}
     target_steps: NonNegativeInt = 0
+    keeps_steps: bool = False
 
 
 class LrPoint(Struct, frozen=True, array_like=True):

@@ -18,12 +18,13 @@ import msgspec
 from msgspec import Meta, Struct, structs
 
 from dsgd_bench.compat import formats
-from dsgd_bench.config.cells import conditions, forms, resolve
+from dsgd_bench.config.cells import conditions, forms, problem_parts, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.cell import Omission
+from dsgd_bench.spec.ranges import NonNegativeInt
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import Study, Trial
 
@@ -36,6 +37,12 @@ EXTENSIBLE_KEYS = ("ranks", "nodes", "repeats", "seed")
 
 OPTIONAL_TABLES = (forms.FORMS, conditions.LARGE_MESSAGES, conditions.CONDITIONS)
 """Tables that only add trials, and that a command loses if it names its algorithms."""
+
+TRAINING_HASH = "training"
+"""The key in `Command.settings` of the hash that also leaves out the slowdowns."""
+
+SLOWDOWN_TABLES = ("slowdown", "exclude")
+"""The tables, besides the optional ones, that ``--slowdowns`` rewrites."""
 
 
 class Configuration(Struct, frozen=True):
@@ -69,7 +76,8 @@ class Command(Struct, frozen=True):
         All requested trials, including those that had finished before.
     settings : dict of str to str
         Hashes of the study as written: one for each of its `OPTIONAL_TABLES`, and one
-        for the rest without sizes, repeats and algorithms. Empty for an unknown study.
+        for the rest without sizes, repeats and algorithms. Since format 5, it also has
+        `TRAINING_HASH`. Empty for an unknown study.
     zipped : tuple of str
         The keys in ``study.zip``, whose values may belong to a size or an algorithm.
     line : str
@@ -83,6 +91,8 @@ class Command(Struct, frozen=True):
         Whether the entry is from format 2, which stored no `ConfirmationRecord`.
     omissions : tuple of Omission
         The requested values that have no trial.
+    kept_steps : int
+        The steps to the pilot's target, if an earlier command has set them; else 0.
     """
 
     configurations: tuple[Configuration, ...]
@@ -93,6 +103,7 @@ class Command(Struct, frozen=True):
     is_call: bool = False
     hides_confirmations: bool = False
     omissions: tuple[Omission, ...] = ()
+    kept_steps: NonNegativeInt = 0
 
     @property
     def is_simulated(self) -> bool:
@@ -129,10 +140,12 @@ class ConfirmationRecord(Struct, frozen=True):
     ----------
     leader, baseline : tuple of str
         The id of a trial that chose the row, and then those of its confirming trials.
+        The rows are a rival and all-reduce. Before format 5, the rival was ahead.
     runs : tuple of (int, int)
         The repeat and the seed of each pair of confirming trials.
     forms : tuple of str
-        The id of a trial of each form of all-reduce that could have been the baseline.
+        The id of a trial of each row of the condition when the pair was chosen. Before
+        format 5, only the forms of all-reduce are listed.
     """
 
     leader: Annotated[tuple[str, ...], Meta(min_length=2)]
@@ -231,12 +244,18 @@ def add(
     elif is_subset or adds_repeats(study):
         for command in reversed(commands):
             has_same_fabric = command.is_simulated == entry.is_simulated
-            if has_same_fabric and command.settings == entry.settings:
+            if has_same_fabric and _has_same_tables(command, entry):
                 entry = command.extend(entry)
                 break
     last = entries and structs.replace(entries[-1], hides_confirmations=False)
     if not last or _encode(last) != _encode(entry):
         write(folder, [*entries, entry], record.confirmations)
+
+
+def _has_same_tables(first: Command, other: Command) -> bool:
+    """Compare the hashes that every format has."""
+    ignored = {TRAINING_HASH: ""}
+    return first.settings | ignored == other.settings | ignored
 
 
 def describe(study: Study) -> Command:
@@ -247,7 +266,16 @@ def describe(study: Study) -> Command:
         _hash_settings(study),
         zipped=tuple(key.removeprefix("study.") for keys in zips for key in keys),
         omissions=study.omissions,
+        kept_steps=_read_kept_steps(study),
     )
+
+
+def _read_kept_steps(study: Study) -> int:
+    for part in problem_parts.split_study(study) if study.tables else ():
+        choices = resolve.read_pilot_spec(part.tables)
+        if choices.keeps_steps:
+            return choices.target_steps
+    return 0
 
 
 def reserve(folder: Path, key: str) -> None:
@@ -366,8 +394,12 @@ def _hash_settings(study: Study) -> dict[str, str]:
     parts.get(conditions.LARGE_MESSAGES, {}).pop("throttled", None)
     for key in ("plain", "large_problem", "always"):  # a command sets them; they add
         parts.get(forms.FORMS, {}).pop(key, None)
+    parts["study"] = tables
+    parts[TRAINING_HASH] = {
+        name: table for name, table in tables.items() if name not in SLOWDOWN_TABLES
+    }
     hashes = {}
-    for name, part in (parts | {"study": tables}).items():
+    for name, part in parts.items():
         text = json.dumps(part, sort_keys=True, default=str)
         hashes[name] = hashlib.sha256(text.encode()).hexdigest()[:12]
     return hashes

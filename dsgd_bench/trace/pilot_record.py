@@ -22,10 +22,12 @@ from dsgd_bench.spec.tuning import Family
 
 FOLDER = "pilot"
 
+MISSED_TARGET = "it missed the target at every rate"
+
 PLATEAU_WARNING = (
-    "The target lies on a plateau: beyond it, the pilot's loss fell by less than its "
-    "seeds differ, so the times depend much on the seed. Choose an earlier target with "
-    "--target-steps, or evaluate more samples (measure.sample)."
+    "The target lies on a plateau, so the times vary widely between seeds: lower "
+    "--target-steps, or raise measure.sample. Beyond the target, the pilot's loss fell "
+    "by less than its seeds differ."
 )
 
 
@@ -63,6 +65,8 @@ class PilotRecord(Struct, frozen=True):
         Whether the loss hardly falls beyond the target; since format 4.
     failures : tuple of SearchFailure
         Searches that have not succeeded since; since format 4.
+    keeps_steps : bool
+        As in `PilotSpec`. It describes a command, so it is false in a stored record.
     """
 
     target_loss: FiniteFloat | None
@@ -77,6 +81,7 @@ class PilotRecord(Struct, frozen=True):
     revision: LargePositiveInt = 1
     is_on_plateau: bool = False
     failures: tuple[SearchFailure, ...] = ()
+    keeps_steps: bool = False
 
     def __post_init__(self) -> None:
         searches = [  # JSON has no infinity

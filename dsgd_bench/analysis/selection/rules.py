@@ -14,10 +14,12 @@ from itertools import chain
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config import problem_rule
+from dsgd_bench.config.cells.forms import FORMS
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.cell import Omission
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.own_batch import REPLACED_KEYS, list_replaced_keys
+from dsgd_bench.trace.command_record import TRAINING_HASH
 
 CELL_KEYS = ("algorithm.", "ranks", "network.allreduce.", labels.RECOVERY_KEY)
 """Prefixes of the settings that belong to an algorithm or a size. A machine profile has
@@ -131,6 +133,20 @@ class Request:
             self.settings[x] == other.settings[x] for x in common
         )
 
+    def has_same_training(self, other: "Request") -> bool:
+        """Return whether both studies are known, and differ at most in conditions."""
+        if TRAINING_HASH not in self.settings.keys() & other.settings.keys():
+            return False
+        common = {TRAINING_HASH, FORMS} & self.settings.keys() & other.settings.keys()
+        return all(self.settings[x] == other.settings[x] for x in common)
+
+    def agrees_on_contenders(self, other: "Request") -> bool:
+        """Return whether both commands or neither had ``--contenders``."""
+        # The written rates of a challenge make no row a contender, despite the option.
+        if FORMS in self.settings and self.settings[FORMS] == other.settings.get(FORMS):
+            return True
+        return self.has_contenders == other.has_contenders
+
     def has_other_placement(self, other: "Request") -> bool:
         """Return whether the commands have put equally many ranks on other nodes."""
         own, others = (
@@ -167,7 +183,7 @@ def _join_requests(
     for request in earlier:
         if request.has_same_study(latest):
             latest = replace(latest, settings={**request.settings, **latest.settings})
-        is_alike = request.has_contenders == latest.has_contenders
+        is_alike = request.agrees_on_contenders(latest)
         if is_alike and not request.has_other_placement(latest):
             matching.append(_list_matching(request, latest))
 
@@ -227,6 +243,9 @@ def _list_matching(request: Request, latest: Request) -> list[Candidate]:
     ignored: tuple[str, ...] = CELL_KEYS
     if is_same_study:
         ignored += latest.zipped
+    elif request.has_same_training(latest):
+        # Equal tables gave the rates and budgets, so a challenge may have its own.
+        ignored += SCALED_KEYS
     elif not request.settings:
         # Without any record, an added slowdown looks like a corrected one.
         ignored += SCALED_KEYS if latest.settings else SCALED_KEYS + SLOWDOWN_KEYS

@@ -71,7 +71,7 @@ class Sources:
         """Return the trial of a table without sweeps, with its `Trial.origins`."""
         trial = build(with_values(cell, self.defaults | self.piloted))
         if has_unknown_family(trial):
-            family = _read_choices(self.tables).families.get(trial.optimizer.kind, "")
+            family = read_pilot_spec(self.tables).families.get(trial.optimizer.kind, "")
             optimizer = structs.replace(trial.optimizer, family=family)
             trial = structs.replace(trial, optimizer=optimizer)
         protocol = self.protocol
@@ -205,7 +205,7 @@ def read_searches(tables: Table) -> list[protocols.Search]:
 def read_target_steps(tables: Table) -> int:
     """Return all-reduce's planned steps to the target, before or after the pilot."""
     written = tuned.tune_options(tables).target_steps
-    return _read_choices(tables).target_steps or written or TARGET_STEPS
+    return read_pilot_spec(tables).target_steps or written or TARGET_STEPS
 
 
 def _list_searches(tables: Table) -> object:
@@ -252,7 +252,8 @@ def with_values(tables: Table, values: Table) -> Table:
     return tables
 
 
-def _read_choices(tables: Table) -> PilotSpec:
+def read_pilot_spec(tables: Table) -> PilotSpec:
+    """Return the pilot's choices without its searches, or else the defaults."""
     table = tables.get(PILOT, {})
     if isinstance(table, dict):
         table = {
@@ -267,7 +268,7 @@ def _read_choices(tables: Table) -> PilotSpec:
 def _read_pilot(tables: Table) -> Table:
     if PILOT not in tables:
         return {}
-    pilot = _read_choices(tables)
+    pilot = read_pilot_spec(tables)
     values: Table = {}
     if pilot.sample is not None:
         values[SAMPLE] = pilot.sample

@@ -40,7 +40,7 @@ from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, is_workload, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.pilot.stored_runs import FailedRunError
-from dsgd_bench.trace.pilot_record import PLATEAU_WARNING
+from dsgd_bench.trace.pilot_record import MISSED_TARGET, PLATEAU_WARNING
 
 NO_CHOICES = PilotRecord(None, None, None)
 
@@ -85,6 +85,10 @@ def obtain_record(study: Study, setup: PilotSetup) -> PilotRecord:
             steps = target_steps.read_steps(timed)
             first = structs.replace(NO_CHOICES, target_steps=steps)
             record.write(_locate_first_steps(untimed, setup.results), first)
+    default_steps = target_steps.choose_default(study) or resolve.TARGET_STEPS
+    is_inherited = not target_steps.read_steps(study)
+    if is_inherited and target_steps.read_steps(timed) not in (0, default_steps):
+        return structs.replace(chosen, keeps_steps=True)
     return chosen
 
 
@@ -366,7 +370,7 @@ def _settle(
             record.write(task.path, PilotRecord(None, None, None, searches=stored))
     if search.kind != BASELINE and not search.has_reached_target:
         setup.announce(f"warning: {name} missed the pilot's target at every rate")
-        failed_searches.store(task.path, task.runs, search, failed_searches.MISSED)
+        failed_searches.store(task.path, task.runs, search, MISSED_TARGET)
     # As in the record, so that later commands derive the same searches.
     return PilotRecord(None, None, None, searches=(search,)).searches[0]
 

@@ -7,8 +7,6 @@ from dsgd_bench.study.pilot import record
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.trace.pilot_record import PilotRecord, SearchFailure
 
-MISSED = "it missed the target at every rate"
-
 
 def store(path: Path, runs: PilotRuns, search: Search, reason: str) -> None:
     """Record the failure of the search whose result belongs in `path`."""

@@ -112,6 +112,7 @@ class StagingFolder:
                         command.zipped,
                         is_call=command.is_call,
                         omissions=command.omissions,
+                        kept_steps=command.kept_steps,
                     )
                 )
         if published:

@@ -119,6 +119,7 @@ OTHER_FORMATS = {
         2: ("commands-2", "results/corrected/commands.json"),
         3: ("commands-3", "results/confirmed/commands.json"),
         4: ("commands-4", "results/confirmed/commands.json"),
+        5: ("commands-5", "results/confirmed/commands.json"),
     },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),

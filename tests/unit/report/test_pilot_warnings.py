@@ -1,18 +1,25 @@
-"""The warnings about a pilot's target and periods."""
+"""The warnings about a pilot's target, its searches, and multiplied rates."""
 
 from types import SimpleNamespace
 
 import pytest
 
+from dsgd_bench.analysis.aggregation import group_runs, run_without_trace
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.config import read_study
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.warnings import pilot
+from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.study.pilot import record
+from dsgd_bench.trace import command_record
+from dsgd_bench.trace.pilot_record import SearchFailure
 
 
 def collect(folder, ranks, algorithm="sgp", **factors):
     trial = SimpleNamespace(
         ranks=ranks,
         algorithm=algorithm,
+        choice=None,
         origins={"rate": "pilot", "target": "pilot"},
         factors={"problem.kind": "torch", "measure.target.loss": 2.0} | factors,
     )
@@ -45,3 +52,84 @@ def test_only_a_row_with_local_steps_is_named(tmp_path, kind, every):
     collected = collect(tmp_path, 4, kind, **{"algorithm.every": every})
     lines = list(pilot.check_unsearched_period(collected))
     assert ["DiLoCo" in line for line in lines] == ([True] if every > 1 else [])
+
+
+def write_record(folder, target, **fields):
+    (folder / "pilot").mkdir()
+    chosen = record.PilotRecord(target, None, None, **fields)
+    record.write(folder / "pilot" / "a.json", chosen)
+
+
+@pytest.mark.parametrize(
+    ("target", "is_on_plateau", "count"),
+    [(2.0, True, 1), (2.0, False, 0), (1.0, True, 0)],
+)
+def test_only_the_plateau_of_the_present_target_is_named(
+    tmp_path, target, is_on_plateau, count
+):
+    write_record(tmp_path, target, is_on_plateau=is_on_plateau)
+    assert len(list(pilot.check_plateau(collect(tmp_path, 4)))) == count
+
+
+@pytest.mark.parametrize(
+    ("kind", "target", "count"), [("sgp", 2.0, 1), ("sgp", 1.0, 0), ("dasgd", 2.0, 0)]
+)
+def test_a_failed_search_of_a_present_row_is_named(tmp_path, kind, target, count):
+    failure = SearchFailure(kind, 10, target, "memory ran out")
+    write_record(tmp_path, None, failures=(failure,))
+    lines = list(pilot.check_failed_searches(collect(tmp_path, 10)))
+    assert len(lines) == count
+    assert all("SGP on 10 ranks" in x and "memory ran out" in x for x in lines)
+
+
+@pytest.mark.parametrize(
+    ("search", "reason"),
+    [
+        (RateSearch((0.1,), epochs=(1.0,)), None),
+        (RateSearch((0.1,), epochs=(None,)), "missed the target"),
+        (RateSearch((0.1,), failure="memory ran out"), "memory ran out"),
+    ],
+)
+def test_a_contender_has_the_failure_of_its_own_search(tmp_path, search, reason):
+    collected = collect(tmp_path, 4)
+    collected.runs[0].trial.choice = SimpleNamespace(role="candidate", search=search)
+    lines = list(pilot.check_failed_searches(collected))
+    assert [reason in line for line in lines] == ([True] if reason else [])
+
+
+def list_runs(study):
+    return [
+        run_without_trace(trial, study="study", status="reached", reason="")
+        for trial in study.trials
+    ]
+
+
+STUDY = {
+    "study": {"ranks": 4, "reference_ranks": 4, "budget": {"steps": 24}},
+    "problem": {"kind": "softmax"},
+    "optimizer": {"kind": "adamw", "lr": 0.01, "scaling": "auto"},
+    "algorithm": {"kind": ["allreduce", "sgp"]},
+    "tune": {"pilot": True, "reuse": "sweep-2"},
+    "pilot": {"target_loss": 1.0, "target_steps": 12},
+}
+
+
+def test_the_latest_command_decides_whether_the_steps_are_kept(tmp_path):
+    for keeps_steps in False, True, False:
+        study = read_study(STUDY, {"pilot.keeps_steps": keeps_steps})
+        command_record.add(study, tmp_path)
+        collected = CollectedTrials(tmp_path, runs=list_runs(study))
+        lines = list(pilot.check_kept_target(collected))
+        assert ["after 12 steps" in x for x in lines] == ([True] if keeps_steps else [])
+
+
+@pytest.mark.parametrize(
+    ("optimizer", "own_rate", "challenge"),
+    [("adamw", 0.01, "lr=0.02"), ("adamw", 0.02, None), ("sgd", 0.01, None)],
+)
+def test_a_multiplied_rate_gets_a_challenge(optimizer, own_rate, challenge):
+    algorithms = [{"kind": "allreduce", "optimizer": {"lr": own_rate}}, {"kind": "sgp"}]
+    study = read_study(STUDY | {"algorithm": algorithms}, {"optimizer.kind": optimizer})
+    configs = compare_configs(group_runs(list_runs(study)))
+    lines = list(pilot.check_multiplied_rate(configs))
+    assert [x.endswith(challenge) for x in lines] == ([True] if challenge else [])

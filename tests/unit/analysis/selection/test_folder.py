@@ -18,6 +18,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.collect import collect
+from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.trace import command_record, pending, trials
@@ -115,6 +116,35 @@ def test_other_large_messages_replace_the_earlier_ones(change):
     assert select() == latest
     start(read(["study.ranks=2", "algorithm.kind=sgp"], "sweep"))
     assert select() == latest
+
+
+CHALLENGE = "algorithm.kind=allreduce", "algorithm.optimizer.lr=0.3"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "keeps_rivals"),
+    [
+        ("study.seed=0", True),
+        ("study.budget.steps=9", False),
+        ("problem.batch=4", False),
+    ],
+)
+@pytest.mark.parametrize("option", ["forms.probe=false", "forms.contenders=true"])
+def test_a_challenge_in_one_condition_keeps_its_rivals(option, change, keeps_rivals):
+    common = "study.ranks=2", option
+    axes = 'axes.slowdowns=["none", "delays", "10x"]', 'axes.algorithms=["sgp"]'
+    first = read([*common, *axes], "sweep")
+    start(first)
+    narrow = 'axes.slowdowns=["delays"]'
+    latest = start(read([*common, narrow, change, *CHALLENGE], "sweep"))
+    rivals = {
+        trial_id(trial)
+        for trial in first.trials
+        if trial.algorithm.kind == "sgp" and slowdown_facts(trial).random
+    }
+    assert rivals
+    assert select() == latest | (rivals if keeps_rivals else set())
 
 
 def test_other_ranks_per_node_start_another_answer():
