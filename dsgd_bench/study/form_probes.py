@@ -200,7 +200,7 @@ class _Choices:
             return None
         option = open_forms.find_option(trial, count, width, timing.all_reduce)
         return (
-            (option.samples or math.inf) / count * _predict_step(trial, timing, count)
+            (option.samples or math.inf) / count * predict_step(trial, timing, count)
         )
 
     def _choose(self, trial: Trial) -> Trial:
@@ -297,7 +297,7 @@ def rank_forms(trial: Trial, choice: FormChoice, timings: Timings) -> list[Trial
             form = trial.with_form(option, width)
             cost: tuple[float, ...] = (math.inf, count)
             if timing and option.samples:
-                cost = (option.samples / count * _predict_step(form, timing, nearest),)
+                cost = (option.samples / count * predict_step(form, timing, nearest),)
             elif timing:  # of the forms that miss the target, the least stale
                 cost = math.inf, -count, -choice.widths.index(width)
             costs.append((cost, form))
@@ -322,14 +322,14 @@ def _with_prediction(form: Trial, timings: Timings) -> Trial:
         return form
     facts = ALGORITHMS[form.algorithm.kind]
     workers = form.ranks - facts.servers(form.algorithm.settings, form.ranks)
-    throughput = workers * form.mean_step_batch / _predict_step(form, timing, nearest)
+    throughput = workers * form.mean_step_batch / predict_step(form, timing, nearest)
     epochs = open_forms.find_option(form, count, width, timing.all_reduce).samples
     seconds = epochs and epochs * timing.epoch_samples / throughput
     choice = structs.replace(form.choice, prediction=Prediction(throughput, seconds))
     return structs.replace(form, choice=choice)
 
 
-def _predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
+def predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
     """Return the seconds of a form's step, given a probe with another accumulation."""
     from dsgd_bench.analysis import step_model  # only one rank needs it
 

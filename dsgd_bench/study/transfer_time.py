@@ -34,8 +34,13 @@ def estimate_added_seconds(trial: Trial, model_bytes: int, machine: Machine) -> 
     seconds = 0.0
     for links in _list_links(trial, machine, one_host=one_host):
         seconds = max(seconds, _exposed_transfer_seconds(trial, model_bytes, links))
+    return seconds + estimate_update_seconds(trial, model_bytes, machine)
+
+
+def estimate_update_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
+    """Return the seconds per step in which a CPU updates and copies a long vector."""
     passes = HOST_PASSES + trial.ranks_per_worker - 1  # a leader adds its members' too
-    return seconds + passes * _time_pass(trial, model_bytes, machine)
+    return passes * _time_pass(trial, model_bytes, machine)
 
 
 def estimate_setup_seconds(trial: Trial, model_bytes: int, machine: Machine) -> float:
