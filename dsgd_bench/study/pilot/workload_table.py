@@ -48,6 +48,10 @@ SEARCHED_ACCUMULATION = 2
 MAX_DERIVED_DOUBLINGS = 3
 """Doublings of the reference's global batch beyond which Adam's rate stays constant."""
 
+MIN_SAVED_STEPS = 0.2
+"""A doubling that saves a smaller fraction of the steps is beyond the critical batch,
+at which it saves a quarter. The best rate then hardly grows."""
+
 RIVAL_RATE_FACTOR = 0.8
 """A rival's highest rate of Adam at the reference's batch, over all-reduce's."""
 
@@ -136,7 +140,20 @@ class _SearchPilot:
         self._table = self.runs.protocol.read_searches()
         self._results: dict[Form, list[Search]] = {}
         self._derived_baselines = self._derive_baselines(self.baselines[0])
-        self.baselines += self._read(self._locate(BASELINE))
+        for search in self._read(self._locate(BASELINE)):
+            if self._is_saturated():  # a full sweep's searches change no contender's id
+                break
+            self.baselines.append(search)
+
+    def _is_saturated(self) -> bool:
+        """Return whether the contenders can do without a search of a larger batch."""
+        options = forms.read_options(self.runs.tables)
+        if not (options and options.contenders) or len(self.baselines) < 2:
+            return False
+        if count_batches(self.baselines[-1]) < self.runs.most_narrow_batches:
+            return False  # these searches are cheap, and one seed may mislead
+        smaller, larger = (x.epochs / count_batches(x) for x in self.baselines[-2:])
+        return larger > (1 - MIN_SAVED_STEPS) * smaller
 
     def _derive_baselines(self, first: Search) -> list[Search]:
         """Return `first` and its doublings, each with √2 times the previous rate."""
@@ -151,6 +168,8 @@ class _SearchPilot:
         """Search all-reduce until a search is near a global batch."""
         runs = self.runs
         while math.sqrt(2) * count_batches(self.baselines[-1]) < most_batches:
+            if self._is_saturated():
+                return
             batches = 2 * count_batches(self.baselines[-1])
             search = self._derive_from(self.baselines, BASELINE, "", 1, batches, 0.0)
             trial, path = runs.build_baseline(batches), self._locate(BASELINE)

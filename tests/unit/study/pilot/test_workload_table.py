@@ -57,6 +57,31 @@ def test_the_largest_size_is_searched_and_those_between_are_derived(pilot):
     assert tasks == [("allreduce", 16), ("allreduce", 32), ("sgp", 8), ("sgp", 32)]
 
 
+@pytest.mark.parametrize(
+    ("contenders", "saving", "largest"),
+    [(True, 0.15, 64), (True, 0.25, 256), (False, 0.15, 256)],
+)
+def test_contenders_need_no_search_beyond_the_critical_batch(
+    tmp_path, contenders, saving, largest
+):
+    changes = "study.ranks=32", "forms.large_model=true", "algorithm.kind=allreduce,sgp"
+    option = f"forms.contenders={str(contenders).lower()}"
+    study = read_study("sweep", [*STUDY, *changes, option])
+    runs = PilotRuns(list_references(study)[0], tables=study.tables)
+    first = workload_search.guess_first_search(runs)
+    searched = [first]
+
+    def settle(task):
+        if task.search.kind != "allreduce":
+            return None
+        epochs = searched[-1].epochs * 2 * (1 - saving)
+        searched.append(structs.replace(task.search, epochs=epochs))
+        return searched[-1]
+
+    workload_table.derive_searches(study, runs, first, tmp_path, settle)
+    assert searched[-1].ranks * searched[-1].accumulation == largest
+
+
 def test_later_sizes_change_no_rate(pilot):
     find_rates, tasks = pilot
     before = find_rates("16,24")
