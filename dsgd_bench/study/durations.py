@@ -19,7 +19,13 @@ from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of
 from dsgd_bench.spec.forms import PROBE_STEPS
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, MeasureSpec, Trial
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    MeasureSpec,
+    SlowdownSpec,
+    Trial,
+)
 from dsgd_bench.study import memory, plan, problem_cache, transfer_time
 from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.trial.scoring.evaluation_limits import (
@@ -242,7 +248,9 @@ def _estimate_averaging(cost: plan.TrialCost, machine: Machine) -> float:
         return 0.0
     per_point = 2 if trial.measure.average_window else 1  # the iterate is averaged too
     count = 1 + per_point * sum(_count_points(cost))  # one is only timed
-    return count * transfer_time.estimate_host_average(trial, cost.model_bytes, machine)
+    unthrottled = structs.replace(trial, slowdown=SlowdownSpec())
+    seconds = transfer_time.estimate_all_reduce(unthrottled, cost.model_bytes, machine)
+    return count * seconds
 
 
 def _count_points(cost: plan.TrialCost) -> tuple[int, int]:

@@ -199,9 +199,7 @@ class _Choices:
         if (timing := self._probes.read_timing(probe)) is None:
             return None
         option = open_forms.find_option(trial, count, width, timing.all_reduce)
-        return (
-            (option.samples or math.inf) / count * predict_step(trial, timing, count)
-        )
+        return (option.samples or math.inf) / count * predict_step(trial, timing, count)
 
     def _choose(self, trial: Trial) -> Trial:
         choice = trial.choice
@@ -292,8 +290,11 @@ def rank_forms(trial: Trial, choice: FormChoice, timings: Timings) -> list[Trial
         for width in choice.widths:
             nearest = _find_nearest(timings, count, width)
             timing = timings.get((nearest, width))
-            all_reduce = timing.all_reduce if timing else None
-            option = open_forms.find_option(trial, count, width, all_reduce)
+            option = open_forms.find_option(trial, count, width)
+            if timing:
+                option = open_forms.find_option(
+                    trial, count, width, timing.all_reduce, timing.gradient / nearest
+                )
             form = trial.with_form(option, width)
             cost: tuple[float, ...] = (math.inf, count)
             if timing and option.samples:
@@ -323,7 +324,10 @@ def _with_prediction(form: Trial, timings: Timings) -> Trial:
     facts = ALGORITHMS[form.algorithm.kind]
     workers = form.ranks - facts.servers(form.algorithm.settings, form.ranks)
     throughput = workers * form.mean_step_batch / predict_step(form, timing, nearest)
-    epochs = open_forms.find_option(form, count, width, timing.all_reduce).samples
+    gradient = timing.gradient / nearest
+    epochs = open_forms.find_option(
+        form, count, width, timing.all_reduce, gradient
+    ).samples
     seconds = epochs and epochs * timing.epoch_samples / throughput
     choice = structs.replace(form.choice, prediction=Prediction(throughput, seconds))
     return structs.replace(form, choice=choice)

@@ -91,7 +91,7 @@ def _compare_side(costs: Costs) -> dict[int, OmissionReason]:
 def _list_unpredicted(costs: Costs, *, has_best: bool) -> set[int]:
     """Return the least stale form of each row in which no form has a prediction.
 
-    The formula does predict its misses, so such a row trains only for lack of others.
+    A row whose miss is predicted trains only for lack of others.
     """
     rows = defaultdict(list)
     for key, (trial, _) in costs.items():
@@ -99,12 +99,20 @@ def _list_unpredicted(costs: Costs, *, has_best: bool) -> set[int]:
     kept = set()
     for keys in rows.values():
         first, _ = costs[keys[0]]
-        is_known = has_best and first.origins.get("rate") == "formula"
+        is_known = has_best and _is_miss_predicted(first)
         if is_known or any(costs[key][1] < math.inf for key in keys):
             continue
         most = max(costs[key][0].compute.accumulation for key in keys)
         kept.update(key for key in keys if costs[key][0].compute.accumulation == most)
     return kept
+
+
+def _is_miss_predicted(trial: Trial) -> bool:
+    """Return whether the formula applies, or a workload's form needs faster links."""
+    if trial.origins.get("rate") == "formula":
+        return True
+    options = trial.choice.options if trial.choice else ()
+    return trial.problem.kind == "torch" and any(x.samples for x in options)
 
 
 def _compare_group_sizes(costs: Costs) -> dict[int, OmissionReason]:

@@ -3,8 +3,6 @@
 import math
 import os
 
-from msgspec import structs
-
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.batch import job_env
 from dsgd_bench.fabric.base import BITS_PER_BYTE
@@ -13,7 +11,7 @@ from dsgd_bench.host.links import HostLinks
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import CPU_UPDATE, DEFAULT_PRESET, PRESETS
-from dsgd_bench.spec.trial import SlowdownSpec, Trial
+from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import memory
 from dsgd_bench.trace.bounds import step_time_bound
 from dsgd_bench.trial import ballast
@@ -62,21 +60,14 @@ def _time_pass(trial: Trial, model_bytes: int, machine: Machine) -> float:
     return BITS_PER_BYTE * model_bytes / CPU_UPDATE.rate * max(1, ranks_per_core)
 
 
-def estimate_all_reduce(trial: Trial, machine: Machine) -> float:
-    """Return the seconds in which the links all-reduce the ballast in float32."""
+def estimate_all_reduce(trial: Trial, model_bytes: int, machine: Machine) -> float:
+    """Return the seconds in which the links all-reduce a model of this size."""
     one_host = memory.runs_on_this_host(machine) and not machine.slurm
     seconds = 0.0
     for links in _list_links(trial, machine, one_host=one_host):
         transfers = 2 * (1 - 1 / len(set(links.hosts)))
-        seconds = max(seconds, transfers * 32 * trial.compute.parameters / links.rate)
+        seconds = max(seconds, transfers * BITS_PER_BYTE * model_bytes / links.rate)
     return seconds
-
-
-def estimate_host_average(trial: Trial, model_bytes: int, machine: Machine) -> float:
-    """Return the seconds in which the nodes average a model, without any throttle."""
-    unthrottled = structs.replace(trial, slowdown=SlowdownSpec())
-    compute = structs.replace(trial.compute, parameters=model_bytes // 4)
-    return estimate_all_reduce(structs.replace(unthrottled, compute=compute), machine)
 
 
 def count_nodes(trial: Trial, machine: Machine) -> int:

@@ -200,14 +200,27 @@ def close(study: Study) -> Study:
 
 
 def find_option(
-    trial: Trial, accumulation: int, width: str, all_reduce_seconds: float | None = None
+    trial: Trial,
+    accumulation: int,
+    width: str,
+    all_reduce_seconds: float | None = None,
+    gradient_seconds: float = 0.0,
 ) -> FormOption:
-    """Return a form's settings for the trial's links, or for a measured all-reduce."""
+    """Return a form's settings for the trial's links, or for a measured all-reduce.
+
+    The settings give neither the size nor the gradient time of a workload, so its
+    contenders take both times from their probes.
+    """
     options = trial.choice.options if trial.choice else ()
     fitting = [option for option in options if option.accumulation == accumulation]
     form = trial.with_form(fitting[0], width)
     ratio = search_fit.find_transfer_ratio(form)
-    if ratio is None and all_reduce_seconds and trial.compute.seconds:
+    is_workload = trial.problem.kind == "torch" and not trial.compute.parameters
+    if is_workload and trial.contends and all_reduce_seconds and gradient_seconds:
+        compute = structs.replace(form.compute, seconds=gradient_seconds)
+        timed = structs.replace(form, compute=compute)
+        ratio = search_fit.infer_transfer_ratio(timed, all_reduce_seconds)
+    elif ratio is None and all_reduce_seconds and trial.compute.seconds:
         ratio = search_fit.infer_transfer_ratio(form, all_reduce_seconds)
     if _follows_formula(form):  # which holds for any ratio
         derived = searches.apply(_with_ratio(form, ratio) if ratio else form)
