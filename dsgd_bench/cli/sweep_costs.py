@@ -14,12 +14,10 @@ from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import workload_costs
+from dsgd_bench.study.form_probes import CONTENDERS_SECONDS
 from dsgd_bench.study.pilot.duration import find_plain
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.workload_costs import Stage, SweepCost
-
-LONG_SECONDS = 3600
-"""Duration of a sweep from which a command advises ``--contenders``."""
 
 SIZE_OPTIONS = ("--nodes", "--ranks", "--set=study.ranks", "--set=study.nodes")
 
@@ -70,23 +68,11 @@ def summarize(
         *_describe_assumptions(machine, is_timed=bool(known)),
     ]
     advice = []
-    if total.seconds > LONG_SECONDS:
+    if total.seconds > CONTENDERS_SECONDS:
         advice = _advise(study, arguments, setup, seconds, unit)
     if not known:
         return Summary(lines + advice, None, None, bool(advice))
     return Summary(lines + advice, total.seconds, cost.pilot.seconds, bool(advice))
-
-
-def describe(
-    study: Study, arguments: argparse.Namespace, machine: Machine
-) -> list[str]:
-    """Return the lines on the cost of a workload's sweep; none for another study."""
-    from dsgd_bench.cli import command_pilot
-
-    summary = summarize(
-        study, arguments, command_pilot.choose_setup(study, arguments, machine)
-    )
-    return summary.lines if summary else []
 
 
 def announce(
@@ -95,7 +81,9 @@ def announce(
     """Print the summary of a long sweep that is about to run, once; return it."""
     if "sweep_summary" not in arguments:
         summary = arguments.sweep_summary = summarize(study, arguments, setup)
-        if summary and (summary.has_advice or (summary.seconds or 0) > LONG_SECONDS):
+        if summary and (
+            summary.has_advice or (summary.seconds or 0) > CONTENDERS_SECONDS
+        ):
             for line in summary.lines:
                 printing.print_stderr(line)
     announced: Summary | None = arguments.sweep_summary

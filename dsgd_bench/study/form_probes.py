@@ -45,6 +45,9 @@ if TYPE_CHECKING:  # only one rank needs the analysis
 
 LONG_SECONDS = 120
 
+CONTENDERS_SECONDS = 3600
+"""Duration of a workload's sweep from which commands advise ``--contenders``."""
+
 LOCKED_SECONDS = 1.0
 """Time between looks at a probe that another job is running."""
 
@@ -99,6 +102,8 @@ def advise_probes(planned: Sequence[Trial], seconds: float) -> list[str]:
     """Return a line on ``--probe-forms`` if a long run trains every form."""
     trains_all = any(x.choice and not x.choice.needs_probes for x in planned)
     if seconds < LONG_SECONDS or not trains_all:
+        return []
+    if seconds > CONTENDERS_SECONDS and planned[0].problem.kind == "torch":
         return []
     return ["Most of these trials have forms that lose; --probe-forms skips them."]
 

@@ -95,7 +95,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Submit the missing trials to the batch system, or print a dry run."""
-    from dsgd_bench.cli import pilot_jobs, sweep_costs
+    from dsgd_bench.cli import command_pilot, pilot_jobs, sweep_costs
 
     with pilot_jobs.restore_submission(arguments):
         submission = _read_submission(arguments, warn=True)  # before the tuning
@@ -103,7 +103,9 @@ def execute(arguments: argparse.Namespace) -> int:
             # A preview's output is a script.
             show = printing.print_stderr if arguments.dry_run else printing.print_line
             study, machine = submission.study, submission.machine
-            for line in sweep_costs.describe(study, arguments, machine):
+            setup = command_pilot.choose_setup(study, arguments, machine)
+            summary = sweep_costs.summarize(study, arguments, setup)
+            for line in summary.lines if summary else ():
                 show(line)
         is_pilot_due = "due_ranks" in arguments
         if not is_pilot_due and replace_with_tuned(arguments):
