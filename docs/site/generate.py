@@ -788,6 +788,7 @@ THRESHOLDS = (
     "study.reuse.input_fingerprints.MAX_READ_BYTES",
     "study.submission.job_snapshot.MAX_COPIED_BYTES",
     "plugins.dependencies.MAX_INSTALLED_FILES",
+    "plugins.stored_modules.MAX_OUTSIDE_BYTES",
     "slowdowns.kinds.MAX_TAIL_FACTOR",
     "analysis.rollback.MAX_FAILURES",
     "tools.probe.contention.MAX_NODES",
