@@ -13,6 +13,7 @@ from dsgd_bench.study.pilot import (
     baseline,
     calibration,
     revisions,
+    stored_runs,
     target_steps,
     workload_search,
 )
@@ -20,6 +21,7 @@ from dsgd_bench.study.pilot.runs import PilotRuns, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
+from tests.support.runs import synthetic
 
 STUDY = "problem.hidden=[4]", "slowdown.kind=none", "algorithm.kind=allreduce"
 BATCH, SAMPLES = 8 * 2, 1536
@@ -147,3 +149,32 @@ def test_70_evaluations_cost_a_fifth_of_the_training(
         ),
     )
     assert target_steps.limit_sample(study, runs) == sample
+
+
+@pytest.mark.parametrize(
+    ("length", "is_alone", "steps", "batch"),
+    [(1, False, 384, BATCH), (0.25, False, 96, BATCH), (1, True, 384, BATCH // 8)],
+)
+def test_a_run_for_a_shared_rate_has_its_steps_and_batch(
+    reference, length, is_alone, steps, batch
+):
+    trial = PilotRuns(reference).build_trial(0.1, length, is_alone=is_alone)
+    assert (trial.budget.steps, trial.ranks * trial.step_batch) == (steps, batch)
+
+
+def test_a_curve_is_read_in_fractions_of_its_run(reference):
+    curve = Curve()
+    for epochs, loss in (0.0, 9.0), (4.0, 3.0), (8.0, -1.0):
+        curve.add(epochs, loss, margin=loss)
+    read = PilotRuns(reference).to_loss_curve(curve, epochs=8.0)
+    assert (list(read.progress), read.reached_at) == ([0, 0.5, 1], 7 / 8)
+
+
+def test_a_stored_run_counts_the_samples_of_all_workers(tmp_path):
+    """Four workers have batches of 32, and an epoch has 640 samples."""
+    trace = synthetic.make_trace(synthetic.make_trial(), moments=3)
+    trace["copy_steps"][:] = [0, 5, 10]
+    trace["loss_of_mean"][:] = [2.0, 1.0, 0.0]
+    path = synthetic.save(trace, tmp_path) / "trace.h5"
+    curve = stored_runs.read_curve(trace.trial, path, 640)
+    assert (curve.epochs, curve.crossing) == ([0, 1, 2], 1.5)
