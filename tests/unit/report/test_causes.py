@@ -9,7 +9,7 @@ from dsgd_bench.analysis.metrics.trace_metrics import target_metrics, timing_met
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict_reason import find_cause
 from dsgd_bench.report.figures.key import time_split
-from tests.support.runs.known_runs import change
+from tests.support.runs.known_runs import add_seeds, change, with_settings
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 from tests.support.studies.grouped_studies import simulate_all
 
@@ -195,3 +195,12 @@ def test_waiting_for_a_member_is_not_an_injected_delay(slowdown, delay, tmp_path
     assert spans["injected"] / spans["compute"] == pytest.approx(delay, rel=1e-6)
     is_counted = trace["start"] < target_metrics(trace).seconds
     assert sum(spans.values()) == pytest.approx(trace["duration"][is_counted].sum())
+
+
+def test_the_bars_are_those_of_the_runs_even_if_the_seeds_disagree():
+    lucky = with_settings(spend("sgp", 0.8, compute=4.0), {"protocol": 2})
+    baseline = with_settings(spend("allreduce", compute=5.0), {"protocol": 2})
+    bars = read_bars(add_seeds(lucky, 1.25, noise=0.3), add_seeds(baseline))
+    assert bars["allreduce"]["is_winner"]
+    assert list_parts(bars["sgp"]) == pytest.approx([4, 0, 0, 0, 0, 0])
+    assert list_parts(bars["allreduce"]) == pytest.approx([5, 0, 0, 0, 0, 0])

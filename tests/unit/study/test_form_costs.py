@@ -14,11 +14,15 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import form_choice, open_forms
 from dsgd_bench.config.cells.protocols import Search
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, SlowLinksSpec, Study
-from dsgd_bench.study import form_probes, node_choice
+from dsgd_bench.study import contender_rounds, form_probes, node_choice
 from dsgd_bench.study.reuse import stored_probes
 from tests.support.runs import synthetic
+from tests.support.runs.known_runs import change
+from tests.support.runs.report_verdicts import make_runs
 
 STUDY = {
     "study": {"ranks": 4, "budget": {"steps": 6}},
@@ -258,3 +262,29 @@ def test_a_batch_beyond_the_search_needs_as_many_steps(kind, ranks, epochs):
     search = Search(kind, 4, 1, 0.0, 1.0, 0.0, 99, 10, 0.0, False, *[0] * 5)
     trial = synthetic.make_trial(kind, ranks=ranks)
     assert form_choice.predict_samples(trial, None, [search]) == epochs
+
+
+@pytest.mark.parametrize(
+    ("epochs", "seconds", "product"),
+    [
+        ((4.0, 16.0), 4.0, 8 * 32 * 4),
+        ((4.0, None), 4.0, 8 * 26 * 4),  # a miss counts as 1.3 times the budget
+        ((4.0, 16.0), None, 8 * 32 * 26),
+        ((None, None), 4.0, 4**3),
+    ],
+)
+def test_a_contender_is_timed_over_its_search_and_its_run(
+    epochs, seconds, product, tmp_path, monkeypatch
+):
+    """An epoch takes 2 s, and the search had a budget of 10 epochs."""
+    (run,) = change(make_runs("sgp", seconds), "times", per_epoch=2.0)
+    search = RateSearch((0.1,), epochs=epochs, budget=10.0)
+    stored = SimpleNamespace(choice=SimpleNamespace(search=search))
+    monkeypatch.setattr(contender_rounds.trials, "read_trial", lambda _: stored)
+    monkeypatch.setattr(contender_rounds, "open_trace", lambda _: None)
+    monkeypatch.setattr(contender_rounds, "summarize", lambda _: run)
+    folder = TrialFolder(tmp_path)
+    folder.ready.touch()
+    places = SimpleNamespace(of=lambda _: folder)
+    measured = contender_rounds._measure_time([stored], places)
+    assert measured == pytest.approx(product ** (1 / 3))

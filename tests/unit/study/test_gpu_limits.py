@@ -4,10 +4,12 @@ import math
 from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
-from dsgd_bench.config import read_study
+from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.study import gpu_fit
 from dsgd_bench.study.gpu_fit import GpuLimit
+from tests.support.paths import ROOT
 
 
 @pytest.mark.parametrize(
@@ -43,3 +45,12 @@ def measured_study():
 )
 def test_only_the_sizes_above_the_limit_are_replaced(measured_study, limit, sizes):
     assert gpu_fit.fit_sizes(measured_study, GpuLimit(4, limit))[0] == sizes
+
+
+@pytest.mark.parametrize(("ranks_per_node", "ranks"), [(4, math.inf), (5, 4)])
+def test_full_nodes_of_a_new_job_need_a_gpu_for_every_rank(ranks_per_node, ranks):
+    machine = read_machine(ROOT / "jobs/slurm-gpu.toml")  # it requests 4 GPUs per node
+    slurm = structs.replace(machine.slurm, ranks_per_node=ranks_per_node)
+    machine = structs.replace(machine, slurm=slurm)
+    limit = gpu_fit.find_limit(None, machine, is_new_job=True)
+    assert (limit.per_node, limit.ranks) == (4, ranks)
