@@ -175,6 +175,14 @@ class ConfigSummary:
         return self.trial.origins.get("rate") == "pilot"
 
     @property
+    def has_searched_rate(self) -> bool:
+        """Whether tuning or ``--contenders`` has searched its learning rate."""
+        if self.group.tuning:
+            return True
+        search = self.trial.choice.search if self.trial.choice else None
+        return search is not None and not search.failure
+
+    @property
     def is_unstable(self) -> bool:
         """Whether it has a median time to target although a run diverged."""
         has_diverged = self.group.statuses["diverged"] > 0

@@ -460,7 +460,7 @@ def read_report(
 
 def _mark_earlier(studies: Sequence[StudyReport]) -> list[StudyReport]:
     """Return the studies with `StudyReport.is_earlier` set."""
-    earlier = set()
+    earlier: set[int] = set()
     for folder in {study.folder for study in studies}:
         siblings = [study for study in studies if study.folder == folder]
         if len(siblings) == 1:

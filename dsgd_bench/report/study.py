@@ -25,6 +25,7 @@ from dsgd_bench.report import paper_claims, provenance
 from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.answer.answer import build_overview
 from dsgd_bench.report.answer.grid import Column, list_columns, name_conditions
+from dsgd_bench.report.answer.omitted_rows import add_omitted
 from dsgd_bench.report.answer.overview import Overview
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.conditions import format_ranks
@@ -191,7 +192,7 @@ class StudyReport:
     @cached_property
     def columns(self) -> list[Column]:
         """The grid of sizes and conditions, for the answer and the key figures."""
-        return list_columns(self.verdicts)
+        return add_omitted(list_columns(self.verdicts), self.omitted_forms)
 
     @cached_property
     def overview(self) -> Overview:

@@ -232,7 +232,7 @@ def find_unresolved(
     for trial in absent:
         if trial.id in listed or (trial.facts and trial.facts.control):
             continue
-        if _share_condition(trial, configs[0].trial):
+        if share_condition(trial, configs[0].trial):
             name = names.get(trial.label) or name_label(trial.label)
             rivals.append(UnresolvedRival(name, DoubtKind.ABSENT, trial.is_all_reduce))
     return list(dict.fromkeys(rivals))
@@ -241,12 +241,12 @@ def find_unresolved(
 def _is_faster_baseline(earlier: ConfigSummary, current: ConfigSummary) -> bool:
     return (
         earlier.trial.is_all_reduce
-        and _share_condition(earlier.trial, current.trial)
+        and share_condition(earlier.trial, current.trial)
         and (1 + TOLERANCE) * median_seconds(earlier) < median_seconds(current)
     )
 
 
-def _share_condition(first: TrialInfo, second: TrialInfo) -> bool:
+def share_condition(first: TrialInfo, second: TrialInfo) -> bool:
     """Return whether two trials differ only in settings that belong to an algorithm."""
     own: tuple[str, ...] = (*LABEL_PREFIXES, labels.BUDGET_PREFIX)
     own += list_replaced_keys(first.factors) + list_replaced_keys(second.factors)

@@ -67,11 +67,12 @@ class Obstacle(Enum):
 
 
 class RowTime(NamedTuple):
-    """A row's estimated time and epochs to the target."""
+    """A row's estimated time and epochs; `is_scaled` is for programs of 0.12.0."""
 
     config: ConfigSummary
     seconds: float
     epochs: float
+    is_scaled: bool = False
 
 
 @dataclass(frozen=True)

@@ -79,7 +79,7 @@ def _is_single_workload_run(result: Result) -> bool:
 
 def _has_credible_samples(result: Result) -> bool:
     """Return whether the rival's rate was searched, or its samples are as usual."""
-    if result.rival and result.rival.group.tuning:
+    if result.rival and result.rival.has_searched_rate:
         return True
     if result.factors is None:  # one of the two missed the target
         return False

@@ -105,6 +105,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         ),
         caption=setup.describe_times(shown),
         footnote=main_table.describe_marks(shown),
+        machine=setup.describe_machine(shown),
         method=setup.describe_method(shown),
         results=tuple(results),
         result_trials=tuple(_find_trial(column) for column in shown),

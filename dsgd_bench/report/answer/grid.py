@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
+from typing import NamedTuple
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
@@ -29,6 +30,14 @@ THROTTLED, SLOW_LINKS = "throttled", "slow links"
 REACHED, MISSED, DIVERGED, FAILED = "reached", "missed", "diverged", "failed"
 
 
+class OmittedForm(NamedTuple):
+    """A form that ``--contenders`` has not trained, and its predicted samples/s."""
+
+    name: str
+    trial: TrialInfo
+    throughput: float | None
+
+
 @dataclass(frozen=True)
 class Column:
     """One condition at one size; its cells are the `Verdict.rows`.
@@ -43,6 +52,8 @@ class Column:
         The settings that vary at one size, besides the slowdown; usually empty.
     slowdown : str
         The slowdown, such as "one rank 10 times slower"; empty if it does not vary.
+    omitted : tuple of OmittedForm
+        The forms that have a prediction instead of a run.
     """
 
     verdict: Verdict
@@ -50,6 +61,7 @@ class Column:
     unit: str
     settings: str
     slowdown: str
+    omitted: tuple[OmittedForm, ...] = ()
 
     @property
     def trial(self) -> TrialInfo:

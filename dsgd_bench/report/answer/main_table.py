@@ -6,8 +6,9 @@ from dataclasses import replace
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_groups
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer import table
+from dsgd_bench.report.answer import omitted_rows, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.names import name_baseline
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -35,7 +36,12 @@ def select_rows(columns: Sequence[Column]) -> table.Rows:
         best = list(map(_find_best, columns))
         groups = {name_groups(config.trial) for config in best if config}
         suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
-        rows = {PLAIN + suffix: plain} if any(plain) else {}
+        omitted = [form.trial for column in columns for form in column.omitted]
+        rows = {}
+        if any(plain):
+            rows[PLAIN + suffix] = plain
+        elif any(map(_is_plain, omitted)):
+            rows[PLAIN] = plain
         return rows | {name_baseline(columns) + suffix: best} | rivals
     # The control is in the full table, and causes a warning.
     ranked = {name: x for name, x in rows.items() if not _first(x).is_control}
@@ -60,11 +66,12 @@ def name_places(columns: Sequence[Column]) -> list[str]:
 
 def build_table(columns: Sequence[Column]) -> ReportTable:
     """Return the times of `select_columns`, with a mark on our own variants."""
-    rows = select_rows(columns)
-    times = table.format_table(columns, rows)
+    rows = table.add_untrained_rivals(columns, select_rows(columns))
+    times = table.format_table(_name_plain_forms(columns), rows)
     by_algorithm = []
     for (name, *cells), configs in zip(times.cells, rows.values(), strict=True):
-        if all(_is_variant(config) for config in configs if config):
+        trained = [config for config in configs if config]
+        if trained and all(map(_is_variant, trained)):
             by_algorithm.append((name + VARIANT_MARK, *cells))
             continue
         for index, config in enumerate(configs):
@@ -85,6 +92,20 @@ def build_table(columns: Sequence[Column]) -> ReportTable:
     return ReportTable((corner, *times.columns[1:]), tuple(by_algorithm))
 
 
+def _name_plain_forms(columns: Sequence[Column]) -> list[Column]:
+    """Return the columns with an omitted plain all-reduce under its name here."""
+    if not _has_forms(columns):
+        return list(columns)
+    renamed = []
+    for column in columns:
+        omitted = [
+            form._replace(name=PLAIN) if _is_plain(form.trial) else form
+            for form in column.omitted
+        ]
+        renamed.append(replace(column, omitted=tuple(omitted)))
+    return renamed
+
+
 def describe_marks(columns: Sequence[Column]) -> str:
     """Return the line below the table: its mark, and which all-reduce is compared."""
     rows = select_rows(columns)
@@ -94,7 +115,21 @@ def describe_marks(columns: Sequence[Column]) -> str:
     is_compared = any(column.verdict.result.is_over_all_reduce for column in columns)
     if is_compared and _has_forms(columns):
         sentences.append(f"The results use the {name_baseline(columns)}.")
+    if _shows_prediction(columns, rows):
+        sentences.append(omitted_rows.EXPLANATION)
+    elif any(column.omitted for column in columns):
+        sentences.append(omitted_rows.REASON)
     return " ".join(sentences)
+
+
+def _shows_prediction(columns: Sequence[Column], rows: table.Rows) -> bool:
+    """Return whether an omitted form fills a cell of the table."""
+    rows = table.add_untrained_rivals(columns, rows)
+    for index, column in enumerate(_name_plain_forms(columns)):
+        for form in column.omitted:
+            if form.name in rows and rows[form.name][index] is None:
+                return True
+    return False
 
 
 def _has_forms(columns: Sequence[Column]) -> bool:
@@ -116,25 +151,21 @@ def _is_variant(config: ConfigSummary | None) -> bool:
     return bool(config and config.trial.facts and config.trial.facts.is_extension)
 
 
-def _accumulates(config: ConfigSummary) -> bool:
-    trial = config.trial
-    return labels.ACCUMULATION_KEY in trial.settings and trial.accumulation > 1
-
-
-def _has_sixteen_bits(config: ConfigSummary) -> bool:
-    return bool(communication.sixteen_bit_dtype(config.trial.settings))
+def _is_plain(trial: TrialInfo) -> bool:
+    """Return whether a trial is all-reduce without balancing, 16 bits or the like."""
+    accumulates = labels.ACCUMULATION_KEY in trial.settings and trial.accumulation > 1
+    has_sixteen_bits = bool(communication.sixteen_bit_dtype(trial.settings))
+    return trial.is_reference and not (accumulates or has_sixteen_bits)
 
 
 def _is_form(config: ConfigSummary) -> bool:
     """Return whether a configuration is an all-reduce other than the plain one."""
-    is_changed = _accumulates(config) or _has_sixteen_bits(config)
-    return config.trial.is_all_reduce and (is_changed or not config.trial.is_reference)
+    return config.trial.is_all_reduce and not _is_plain(config.trial)
 
 
 def find_plain(column: Column) -> ConfigSummary | None:
-    """Return a column's all-reduce without balancing, accumulation or 16 bits."""
-    configs = column.verdict.configs
-    return next((x for x in configs if x.trial.is_reference and not _is_form(x)), None)
+    """Return a column's plain all-reduce, if it ran."""
+    return next((x for x in column.verdict.configs if _is_plain(x.trial)), None)
 
 
 def _find_best(column: Column) -> ConfigSummary | None:

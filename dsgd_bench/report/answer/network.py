@@ -41,7 +41,7 @@ def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
         if all(other.get(key) == value for other in settings):
             shared[key] = value
 
-    name = shared.get(labels.NETWORK_NAME_KEY, "")
+    name: str = shared.get(labels.NETWORK_NAME_KEY, "")
     changed = []
     if name in PRESETS:
         changed = _list_changed_keys(shared, name)

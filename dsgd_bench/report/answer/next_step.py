@@ -63,7 +63,9 @@ def _advise_on_evidence(
         return CONTENDERS_ADVICE
     repeats = _advise_on_significance(shown)
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
-    if headline.trial.target and untuned and not is_confirmed_first:
+    # The option --contenders has its own searches, and rejects --tune.
+    can_tune = not any(row.trial.choice and row.trial.choice.role for row in untuned)
+    if headline.trial.target and untuned and can_tune and not is_confirmed_first:
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
 

@@ -82,6 +82,8 @@ class Overview:
         The id of the trial to which each line of results links.
     caption, footnote : str
         The lines above and below the table of times.
+    machine : str
+        The ranks, the hosts and the network, which `caption` also names.
     method : str
         Which part of the results is measured, and which is simulated.
     results : tuple of ResultText
@@ -107,5 +109,6 @@ class Overview:
     result_trials: tuple[str, ...] = ()
     caption: str = ""
     footnote: str = ""
+    machine: str = ""
     method: str = ""
     results: tuple[ResultText, ...] = ()

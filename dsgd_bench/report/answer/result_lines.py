@@ -224,7 +224,7 @@ def _describe_told(verdict: Verdict) -> str:
         return ""
 
     if result.untold_speedup is None:
-        otherwise = "no time shows how it does otherwise"
+        otherwise = "its time without that hint is unknown"
     elif result.untold_speedup >= 1 + TOLERANCE:
         otherwise = "if not, it loses"
     elif 1 / result.untold_speedup >= 1 + TOLERANCE:

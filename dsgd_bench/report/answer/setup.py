@@ -55,7 +55,7 @@ def describe_times(columns: Sequence[Column]) -> str:
     evidence = f"{verb} once" if runs == "1" else f"medians of {runs} runs {verb}"
     return (
         f"{capitalize(table.UNIT_NAMES.get(unit, unit))} {' or '.join(measures)},"
-        f" {evidence} on {_describe_machine(rows)}"
+        f" {evidence} on {describe_machine(columns)}"
     )
 
 
@@ -63,8 +63,9 @@ def _is_simulated(rows: Sequence[ConfigSummary]) -> bool:
     return rows[0].group.first.fabric == "virtual"
 
 
-def _describe_machine(rows: Sequence[ConfigSummary]) -> str:
+def describe_machine(columns: Sequence[Column]) -> str:
     """Return the ranks, hosts and network of the largest size."""
+    rows = _list_rows(columns)
     largest = max(rows, key=lambda row: (row.trial.ranks, row.trial.nodes)).trial
     text = pluralize(largest.ranks, "rank")
     if largest.nodes == 1:
@@ -166,7 +167,9 @@ def _describe_tuning(rows: Sequence[ConfigSummary]) -> str:
         return ""
     if all(row.group.tuning for row in rows):
         return ""
-    if any(row.group.tuning for row in rows):
+    if all(row.has_searched_rate for row in rows):
+        return "The learning rates of the trained rows were searched."
+    if any(row.has_searched_rate for row in rows):
         return "The learning rates are only partly tuned."
     if all(row.has_pilot_rate for row in rows):
         text = "The learning rates come from a pilot"

@@ -13,6 +13,7 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
+from dsgd_bench.report.answer.omitted_rows import format_prediction
 from dsgd_bench.report.tables.numbers import (
     choose_time_unit,
     format_number,
@@ -65,13 +66,31 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
     if any(x.verdict.result.basis is not Basis.RUNS for x in grid):
         runs = {len(x.compared.runs) for own in rows.values() for x in own if x}
         title += ", in one run" if runs == {1} else ", in the runs"
+    if any(column.omitted for column in grid):
+        title += ", or [predicted throughput]"
 
     columns = [ReportColumn(f"{grid[0].unit}s", title, str, left=True)]
     columns += [ReportColumn(str(column.size), column.phrase, str) for column in grid]
-    cells = []
-    for name, configs in rows.items():
-        cells.append((name, *(format_cell(config, unit_seconds) for config in configs)))
-    return ReportTable(tuple(columns), tuple(cells))
+    lines = []
+    for name, configs in add_untrained_rivals(grid, rows).items():
+        cells = []
+        for column, config in zip(grid, configs, strict=True):
+            omitted = [form for form in column.omitted if form.name == name]
+            if config is None and omitted:
+                cells.append(format_prediction(omitted, column))
+            else:
+                cells.append(format_cell(config, unit_seconds))
+        lines.append((name, *cells))
+    return ReportTable(tuple(columns), tuple(lines))
+
+
+def add_untrained_rivals(grid: Sequence[Column], rows: Rows) -> Rows:
+    """Return the rows, and one for each rival that was omitted in every column."""
+    names: set[str] = set()
+    for column in grid:
+        names.update(x.name for x in column.omitted if not x.trial.is_all_reduce)
+    added: Rows = {name: [None] * len(grid) for name in sorted(names - rows.keys())}
+    return rows | added
 
 
 def format_cell(config: ConfigSummary | None, unit_seconds: float) -> str:

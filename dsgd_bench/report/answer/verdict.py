@@ -110,6 +110,9 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
     """Return a sentence on whether the rankings are tuned, and with which effort."""
     searches = [c.group.tuning for v in verdicts for c in list_contenders(v.configs)]
     trials = sorted({search.trials for search in searches if search})
+    contenders = [config for v in verdicts for config in list_contenders(v.configs)]
+    if not trials and all(config.has_searched_rate for config in contenders):
+        return "The learning rates of both sides were searched with equal effort."
     if not trials:
         shared = all(len(_learning_rates(v.configs)) == 1 for v in verdicts)
         tried = (
@@ -117,7 +120,7 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
             if shared
             else "only the study's learning rates were tried"
         )
-        if all(c.has_pilot_rate for v in verdicts for c in list_contenders(v.configs)):
+        if all(config.has_pilot_rate for config in contenders):
             tried = "the learning rates come from a pilot"
         return f"The ranking is untuned: {tried} (see dsgd-bench tune)."
     if not all(searches):
@@ -150,7 +153,11 @@ def _write_sentence(verdict: Verdict) -> str:
     elif result.outcome is Outcome.UNRELIABLE:  # the doubts follow, with details
         sentences = ["There is no result.", _describe_times(verdict, verdict.winner)]
     else:
-        sentences = [result_lines.describe_result(verdict)]
+        # `recommend` prints this too, and has other options than the remedy names.
+        stated = verdict
+        if not result.is_provisional:
+            stated = replace(verdict, result=replace(result, remedy=None))
+        sentences = [result_lines.describe_result(stated)]
         if result.basis is Basis.SIMULATED_SEEDS:
             sentences.append(
                 f"The samples are those of {result.seeds} simulated seeds."

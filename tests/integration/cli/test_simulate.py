@@ -31,7 +31,7 @@ def test_simulates_reports_and_then_skips_a_study(dsgd_bench):
     first = dsgd_bench(*argv)
     assert first.returncode in (0, 4), first.stderr
     assert "simulating all trials on ethernet-10" in first.stdout
-    assert "Simulated: " in first.stdout
+    assert "simulated, not measured" in first.stdout
     assert "virtual s" in first.stderr
     results = dsgd_bench.folder / "results" / "smoke"
     result = folders(results)

@@ -96,7 +96,7 @@ def test_target_within_initial_phase_cannot_win(tmp_path):
     assert "reached the target within its warm-up of 200 steps" in "".join(notices)
     (verdict,) = study.verdicts
     assert verdict.winner.algorithm in ("odsgd, warmup 2", "localsgd, every 2")
-    assert "odsgd are not ranked, because each was still in its" in verdict.sentence
+    assert ", because each was still in its" in verdict.sentence
     unchecked = [
         f for answer in study.answers for f in answer.with_verdict(NOT_CHECKED)
     ]

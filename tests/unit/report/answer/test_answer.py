@@ -615,7 +615,7 @@ def test_the_setup_names_the_network(networks, text):
         (3.7, "if not, it is a draw."),
         (4.3, "if not, it is a draw."),
         (4.5, "if not, it loses."),
-        (None, "no time shows how it does otherwise."),
+        (None, "its time without that hint is unknown."),
         (0.5, ""),
     ],
 )

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench import simulate
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.verification.results import CheckResult
 from dsgd_bench.api.results import Results
@@ -77,12 +78,10 @@ def test_terminal_shows_winners_then_sorted_table_then_page_path(study, command)
     assert not machine_lines(lines)
     assert max(map(len, lines[:-2])) <= 80
     text = " ".join(" ".join(lines).split())
-    assert text.startswith("Trained ")
-    assert "one rank 10\N{MULTIPLICATION SIGN} slower AD-PSGD ahead" in text
-    rows = ["all-reduce", "AD-PSGD", "D-PSGD", "SGP", "no"]
-    start = [line.startswith("seconds to target") for line in lines].index(True) + 1
-    assert [line.split()[0] for line in lines[start : start + 5]] == rows
-    assert "SGP 1.11 " in text
+    assert text.startswith("SGP was ahead with no slowdown")
+    assert "one rank 10\N{MULTIPLICATION SIGN} slower In one run, AD-PSGD was" in text
+    assert "all-reduce AD-PSGD D-PSGD SGP communication no slowdown" in text
+    assert " 1.11 " in text
     assert text.count("untuned") == 1
     assert lines[-2] == f"report: {study / 'report.html'}"
 
@@ -107,7 +106,7 @@ def test_simulate_prints_the_short_report_on_a_terminal(tmp_path, command):
     words = ("simulate", tmp_path / "tiny.toml", "--results", tmp_path / "results")
     status, lines = command(*words)
     assert (status, machine_lines(lines)) == (0, [])
-    assert "Simulated: " in " ".join(lines)
+    assert "simulated once on" in " ".join(lines)
     piped = command(*words, terminal=False)[1]
     assert machine_lines(command(*words, "--fom")[1]) == machine_lines(piped) != []
 
@@ -182,3 +181,16 @@ def test_miss_of_the_control_does_not_count(tmp_path):
     assert not read_report(tmp_path).status().missed
     save(tmp_path / "toy", "adpsgd", 50.0)
     assert read_report(tmp_path).status().missed
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+def test_the_latest_commands_answer_comes_first_only_for_readers(tmp_path):
+    save(tmp_path / "toy", "dasgd")
+    (tmp_path / "toy.toml").write_text(STUDY)
+    simulate(tmp_path / "toy.toml", results=tmp_path, progress=False)
+    report = read_report(tmp_path / "toy").write(tmp_path / "out")
+    assert [study.name for study in report.studies] == ["toy", "toy, simulated"]
+    pages = [(tmp_path / "out" / x).read_text() for x in ("report.html", "report.md")]
+    for text in (report.brief(), report.terminal(), *pages):
+        assert text.index("D-PSGD") < text.index("DASGD")

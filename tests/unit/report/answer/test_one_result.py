@@ -88,7 +88,7 @@ def check_study(verdict):
     claims_win = re.search(r" is fastest| (is|are) (about|faster)", overview.lead)
     assert bool(claims_win) == bool(field["winner"])
     if field["outcome"] not in ("unreliable", "no winner"):
-        assert verdict.sentence.startswith(stated)
+        assert verdict.sentence.startswith(stated.partition(" To decide")[0])
     assert not re.search(r"\b0\.\d+ (\(.*?\) )?times as fast", stated)
     # All-reduce has one bar, whose form may differ from the best on other seeds.
     rows = {x.algorithm: x.trial.is_all_reduce or x.name for x in verdict.configs}

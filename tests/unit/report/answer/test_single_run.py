@@ -4,7 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.runs import tuned_runs
+from dsgd_bench.spec.contenders import RateSearch
+from dsgd_bench.spec.trial import FormChoice, FormOption
+from tests.support.runs import synthetic, tuned_runs
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 from tests.unit.report.answer.test_answer import answer, on_nodes, result_of
 
@@ -58,7 +60,7 @@ def test_a_miss_at_an_unsearched_rate_gives_no_winner():
     assert "In one run, SGP missed the target. There is no winner" in verdict.sentence
 
 
-def test_a_searched_rate_keeps_the_lead_of_one_run():
+def test_a_tuned_rate_keeps_the_lead_of_one_run():
     search = tuned_runs.runs("sgp", 1.0, lr=0.4)[0].trial.tuning
     runs = [run for row in make_pair(2.0) for run in row]
     tuned = [replace(run, trial=replace(run.trial, tuning=search)) for run in runs]
@@ -69,3 +71,13 @@ def test_a_searched_rate_keeps_the_lead_of_one_run():
 def test_several_runs_are_a_result():
     result = single_verdict(*make_pair(2.0, runs=2)).result
     assert (result.outcome, result.is_provisional) == ("ahead", False)
+
+
+@pytest.mark.parametrize(("failure", "outcome"), [("", "ahead"), ("OOM", "no winner")])
+def test_a_contenders_search_counts_unless_it_failed(failure, outcome):
+    trial = synthetic.make_trial("sgp")
+    options = (FormOption(1, trial.optimizer, trial.budget),)
+    choice = FormChoice(options, ("",), search=RateSearch((0.1,), failure=failure))
+    (run,), baseline = make_pair(2.0)
+    searched = replace(run, trial=replace(run.trial, choice=choice))
+    assert single_verdict([searched], baseline).result.outcome == outcome

@@ -25,7 +25,7 @@ def test_sentence_has_winner_margin_certainty_and_reason():
     )
     assert result.text == (
         "10x on rank 0: In one run, AD-PSGD was 3.00 times as fast as all-reduce, which"
-        " waited 67 % of the time for rank 0. To decide, use --confirm. AD-PSGD took"
+        " waited 67 % of the time for rank 0. This is not significant. AD-PSGD took"
         " 1.00 s to reach the target, and all-reduce 3.00 s."
     )
     assert (result.winner.algorithm, result.seconds) == ("adpsgd", 1.0)
@@ -46,7 +46,7 @@ def test_few_runs_are_inconclusive():
         make_runs("allreduce", 2.0, 2.1, 2.2), make_runs("adpsgd", 1.0, 1.1, 1.2)
     )
     assert result.certainty is Certainty.INCONCLUSIVE
-    assert "significant" not in result.sentence
+    assert "This is not significant." in result.sentence
 
 
 def test_lower_median_is_not_called_faster_against_the_paired_runs():

@@ -135,7 +135,7 @@ def test_simulated_model_need_not_fit_in_memory(monkeypatch):
 @pytest.mark.parametrize(
     ("batch", "arguments", "status", "said"),
     [
-        ("16", "--target 1.5 --links 1:100K", 0, "localsgd reaches the target first"),
+        ("16", "--target 1.5 --links 1:100K", 0, "Local SGD took"),
         ("16", "--target 0", 0, "Missed the target within the budget"),
         ("16", "", 2, "mine.toml has no target"),
         ("[8, 16]", "--target 1", 2, "mine.toml sweeps its problem"),

@@ -1,0 +1,74 @@
+"""The rows that ``--contenders`` has not trained, which show a predicted throughput."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dsgd_bench.analysis.aggregation import trial_info
+from dsgd_bench.analysis.decision.doubts import share_condition
+from dsgd_bench.analysis.display_names import Entry, name_groups, name_rows
+from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.report.answer.grid import Column, OmittedForm
+from dsgd_bench.spec.trial import Trial
+
+REASON = "Forms did not train if probes predict that others are faster."
+
+EXPLANATION = (
+    "Cells in brackets did not train, because probes predict that others reach the"
+    " target sooner. They show the predicted throughput, with the best all-reduce as"
+    " 100 %."
+)
+
+
+def add_omitted(
+    columns: Sequence[Column], omitted: Sequence[tuple[Trial, str]]
+) -> list[Column]:
+    """Return the columns with the forms that were omitted in each."""
+    forms = []
+    for trial, _ in omitted:
+        if trial.choice and trial.contends and not trial.repeat:
+            info, prediction = trial_info(trial, ""), trial.choice.prediction
+            throughput = prediction.throughput if prediction else None
+            forms.append(OmittedForm(_name_row(info, columns), info, throughput))
+
+    result = []
+    for column in columns:
+        own = [form for form in forms if _belongs_to(form.trial, column)]
+        result.append(replace(column, omitted=tuple(own)))
+    return result
+
+
+def _name_row(trial: TrialInfo, columns: Sequence[Column]) -> str:
+    """Return the name that a rival has where it trained, or else one of its own."""
+    row = trial.cell.row, name_groups(trial)
+    if not trial.is_all_reduce:  # its forms have different names
+        for column in columns:
+            for config in column.verdict.rows:
+                if (config.trial.cell.row, name_groups(config.trial)) == row:
+                    return config.name
+    return name_rows([Entry(trial, trial.label, "")])[0]
+
+
+def _belongs_to(trial: TrialInfo, column: Column) -> bool:
+    if trial.cell.condition != column.trial.cell.condition:
+        return False
+    return any(share_condition(trial, row.trial) for row in column.verdict.configs)
+
+
+def format_prediction(forms: Sequence[OmittedForm], column: Column) -> str:
+    """Return "[52 %]": the highest throughput of some forms, over all-reduce's."""
+    throughputs = [form.throughput for form in forms if form.throughput]
+    baseline = _find_baseline_throughput(column)
+    if not (throughputs and baseline):
+        return "[omitted]"
+    return f"[{100 * max(throughputs) / baseline:.0f} %]"
+
+
+def _find_baseline_throughput(column: Column) -> float | None:
+    """Return that of the best all-reduce; a prediction has the same bias as others."""
+    for row in column.verdict.rows:
+        if not row.trial.is_all_reduce:
+            continue
+        if row.trial.choice and row.trial.choice.prediction:
+            return row.trial.choice.prediction.throughput
+        return row.compared.median(lambda run: run.times.samples_per_second)
+    return None
