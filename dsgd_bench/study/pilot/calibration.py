@@ -518,6 +518,9 @@ def _search_baseline(
 
 
 def _choose(runs: PilotRuns, keys: Sequence[str]) -> rules.Choice:
+    def find_loss(lr: float) -> float:
+        return runs.train(lr, rules.SHORT_FRACTION, 0).final
+
     reference = runs.reference
     return rules.choose(
         runs.train,
@@ -526,6 +529,7 @@ def _choose(runs: PilotRuns, keys: Sequence[str]) -> rules.Choice:
         has_budget=BUDGET not in keys,
         guess_loss=runs.compute_guess_loss(),
         target_at=runs.target_steps / runs.budget_steps,
+        start_lr=workload_search.find_start(runs, find_loss) if LR in keys else None,
     )
 
 

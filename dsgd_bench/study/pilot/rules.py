@@ -135,7 +135,7 @@ class Choice:
     is_on_plateau: bool = False
 
 
-def choose(
+def choose(  # noqa: PLR0913 (the options are keyword-only)
     train: Train,
     given_lr: float | None,
     *,
@@ -143,11 +143,13 @@ def choose(
     has_budget: bool,
     guess_loss: float = math.inf,
     target_at: float = 0.0,
+    start_lr: float | None = None,
 ) -> Choice:
     """Choose the settings that a study leaves open.
 
     `guess_loss` is the loss of the best model that ignores its inputs, if known.
     With `target_at`, the target is the loss after that fraction of the full runs.
+    With `start_lr`, the search begins there, instead of trying the `COARSE_RATES`.
 
     Raises
     ------
@@ -155,7 +157,7 @@ def choose(
         If the loss does not fall, or is zero after a few steps.
     """
     train = cache(train)
-    lr = given_lr or _stabilize(train, _search_rate(train))
+    lr = given_lr or _stabilize(train, _search_rate(train, start_lr))
     full = _train_seeds(train, lr, 1)
     if not all(curve.has_fallen for curve in full):
         fault = _explain_failure(train, given_lr, full)
@@ -241,14 +243,14 @@ def _worst_loss(train: Train, lr: float, length: float) -> float:
     return max(curve.final for curve in _train_seeds(train, lr, length))
 
 
-def _search_rate(train: Train) -> float:
+def _search_rate(train: Train, start_lr: float | None = None) -> float:
     """Return the best rate for a short run; ties go to the lower rate."""
 
     def first_loss(lr: float) -> float:
         return train(lr, SHORT_FRACTION, 0).final
 
-    rate = min(COARSE_RATES, key=first_loss)
-    if rate == COARSE_RATES[0]:
+    rate = start_lr or min(COARSE_RATES, key=first_loss)
+    if not start_lr and rate == COARSE_RATES[0]:
         rate = min((*LOW_RATES, rate), key=first_loss)
     for _ in range(MAX_MOVES):
         neighbors = rate / 2, rate, rate * 2

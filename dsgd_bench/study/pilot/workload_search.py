@@ -104,6 +104,19 @@ def find_own_rate(trial: Trial) -> float | None:
     return default if isinstance(default, float) and 0 < default < math.inf else None
 
 
+def find_start(runs: PilotRuns, find_loss: Callable[[float], float]) -> float | None:
+    """Return the user's rate, or the best one near Adam's usual rates.
+
+    It is None for another optimizer, and for a pilot of the first revision.
+    """
+    if runs.is_revised and (own := find_own_rate(runs.reference)):
+        return own
+    if not runs.uses_adam_rules:
+        return None
+    losses = climb(find_loss, ADAM_START, COARSE_RATIO)
+    return min(sorted(losses), key=losses.__getitem__)
+
+
 def _read_parameters(name: str | None) -> dict[str, inspect.Parameter]:
     if not (name and loader.is_pinned(name)):
         return {}
@@ -128,18 +141,12 @@ def _minimize_loss(runs: PilotRuns, batches: int, momentum: float) -> float:
         losses = list_losses(count_coarse_epochs(runs), rates)
         return rates[losses.index(min(losses))]
 
-    start = find_own_rate(runs.reference)
-    if start is None and runs.uses_adam_rules:
-        epochs = count_coarse_epochs(runs)
-        coarse = climb(
-            lambda lr: list_losses(epochs, [lr])[0], ADAM_START, COARSE_RATIO
-        )
-        start = min(sorted(coarse), key=coarse.__getitem__)
-    elif start is None:
-        start = find_best(rules.COARSE_RATES)
-    is_lowest = math.isclose(start, rules.COARSE_RATES[0], rel_tol=0.01)
-    if is_lowest and not runs.uses_adam_rules:
-        start = find_best([*rules.LOW_RATES, start])
+    coarse_epochs = count_coarse_epochs(runs)
+    start = find_start(runs, lambda lr: list_losses(coarse_epochs, [lr])[0])
+    if start is None:
+        start = find_own_rate(runs.reference) or find_best(rules.COARSE_RATES)
+        if math.isclose(start, rules.COARSE_RATES[0], rel_tol=0.01):
+            start = find_best([*rules.LOW_RATES, start])
     losses = climb(lambda lr: list_losses(runs.target_epochs, [lr])[0], start)
     return min(sorted(losses), key=losses.__getitem__)
 

@@ -39,6 +39,17 @@ def test_the_rate_is_stable_with_the_batch_of_one_worker():
     assert choose_open(training(alone=0.2)).lr == 0.125
 
 
+def test_a_search_with_a_start_tries_no_distant_rate():
+    tried = []
+
+    def train(lr, *arguments, **options):
+        tried.append(lr)
+        return training(0.004)(lr, *arguments, **options)
+
+    choice = choose(train, None, has_target=False, has_budget=False, start_lr=0.001)
+    assert (choice.lr, min(tried), max(tried)) == (0.002, 0.0005, 0.008)
+
+
 def test_a_given_rate_stands():
     assert choose_open(training(), 0.03).lr == 0.03
 
