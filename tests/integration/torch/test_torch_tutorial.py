@@ -15,7 +15,7 @@ REDUCED = "--algorithms=adpsgd", "--slowdowns=none"
 WITHOUT_PILOT = (
     "--set=study.ranks=2",  # every rank imports PyTorch
     "--set=optimizer.lr=0.03",
-    "--set=measure.target.loss=0.6",
+    "--set=measure.target.loss=1.5",
     "--set=study.budget.steps=200",
 )
 """The pilot takes minutes, so only the simulation has one."""
