@@ -146,6 +146,7 @@ def _prepare_study(
         calibrate,
         fits_job=fit_job and not selects,
         fits_gpus=not selects,
+        is_fitted="submitted_study" in arguments,
     )
     for key in ("ranks", "nodes") if study.tables else ():
         sizes = prepared.tables["study"].get(key)

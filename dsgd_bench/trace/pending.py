@@ -152,21 +152,6 @@ def record_command(
 
 
 @contextmanager
-def recorded(
-    study: Study,
-    results: Path,
-    *,
-    is_part: bool = False,
-    line: str = "",
-    is_call: bool = False,
-) -> Iterator[None]:
-    """Call `record` for a study that runs in the block; a whole run leaves no list."""
-    record(study, results, is_part=is_part, line=line, is_call=is_call)
-    with pruned(results / study.name):
-        yield
-
-
-@contextmanager
 def pruned(folder: Path) -> Iterator[None]:
     """Remove the trials that start in the block from the folder's list."""
     try:

@@ -21,6 +21,7 @@ from dsgd_bench.report.collect import collect
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import running_commands
 from dsgd_bench.trace import command_record, pending, trials
 
 TABLES = {
@@ -50,7 +51,7 @@ def list_ids(study):
 
 def start(study, line="", without=()):
     """Record a command, give its trials their job files, and return their ids."""
-    with pending.recorded(study, Path(), line=line):
+    with running_commands.recorded(study, Path(), line=line):
         for trial in study.trials:
             if trial.algorithm.kind in without:
                 continue

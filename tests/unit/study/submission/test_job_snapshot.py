@@ -1,9 +1,12 @@
 """A submitted job is unaffected by later edits of its files."""
 
+import pytest
+
 from dsgd_bench.batch import records
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.study.submission import job_snapshot
 from tests.support.processes.slurm_jobs import (
     STUDY,
@@ -54,3 +57,23 @@ def test_job_keeps_a_copy_of_the_plugin_code(submit_folder, slurm_control):
     folder = folder.with_name(submitted_folders(slurm_control)[-1])
     study = job_snapshot.read(folder / "study.toml", folder / "trials.txt")
     assert set(map(trial_id, study.trials)) == expected
+
+
+@pytest.mark.slow
+def test_all_jobs_share_one_copy_of_a_module(submit_folder, slurm_control):
+    module = "MARK = 'the text of the module'\n"
+    (submit_folder / "shared.py").write_text(module)
+    for name in ("a", "b"):
+        code = f"import shared\ndef {name}(x, worker):\n    yield x\n"
+        (submit_folder / f"{name}.py").write_text(code)
+    run_submit("--set", 'algorithm.kind=["a.py:a", "b.py:b"]')
+    stored = [x for x in (submit_folder / "results").rglob("*") if x.is_file()]
+    (copy,) = [path for path in stored if "of the module" in path.read_text()]
+    folder = submit_folder / "results/study/jobs/0002-4-ranks"
+    for trial in job_snapshot.read_trials(folder):
+        (source,) = trial.sources.values()
+        assert list(source.siblings.values()) == [module]
+
+    copy.write_text("edited")
+    with pytest.raises(ConfigError, match=r"has changed\): submit the study again"):
+        job_snapshot.read_trials(folder)

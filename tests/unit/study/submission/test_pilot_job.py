@@ -7,11 +7,14 @@ import pytest
 
 from dsgd_bench.batch.slurm.options import find_value, remove_dependencies
 from dsgd_bench.cli import dispatch
+from dsgd_bench.config import read_study
 from dsgd_bench.plugins import loader
+from dsgd_bench.study import requested_gpus
 from dsgd_bench.study.pilot import calibration
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.submission import job_snapshot, pilot_job
 from dsgd_bench.trace import command_record
+from tests.integration.compat.released_data import unpack
 from tests.support.processes.fake_slurm import (
     MACHINE,
     install_fake_slurm,
@@ -86,6 +89,30 @@ def test_edits_change_no_job_of_the_chain(slurm):
     assert {x.algorithm.kind for x in trials} == {x.algorithm.kind for x in submitted}
     (command,) = command_record.read(slurm.results)
     assert command.line.startswith("dsgd-bench submit study.toml --machine machine.")
+
+
+def test_the_job_keeps_the_device_that_submit_has_chosen(slurm, monkeypatch):
+    slurm.submit()
+    monkeypatch.setattr(
+        requested_gpus,
+        "measure_on_gpus",
+        lambda study, _: read_study(study, {"compute.device": "cuda"}),
+    )
+    assert run_pilot_job(*list_jobs(slurm)) == 0
+    trials = job_snapshot.read_trials(list_jobs(slurm)[-1])
+    assert {trial.compute.device for trial in trials} == {"cpu"}
+
+
+def test_a_queued_job_of_format_8_starts(tmp_path, monkeypatch):
+    slurm = install_fake_slurm(tmp_path, monkeypatch)
+    slurm.results = unpack("snapshot-8", Path()).resolve() / "queued/piloted"
+    Path("piloted.toml").unlink()
+    Path("mine.py").unlink()
+    (folder,) = list_jobs(slurm)
+    script = folder / "job.sh"
+    script.write_text(script.read_text().replace("/srv/j", str(Path.cwd())))
+    assert run_pilot_job(folder) == 0
+    assert [len(record.trials) for record in slurm.records().values()] == [0, 2]
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
