@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, undisturbed_fraction
 from dsgd_bench.analysis.unlike_jobs import MESSAGE, find_slower_jobs
@@ -149,6 +150,21 @@ class ProbeChecker:
                 earlier = self._list_attempts_before(folder, run)
                 if earlier and (fault := _find_fault(folder, earlier, run)):
                     yield fault
+
+    def find_omission_faults(
+        self, omitted: Trial, run: RunMetrics
+    ) -> Iterator[ProbeFault]:
+        """Yield those that may have omitted a contender in favor of a finished one."""
+        trained = run.trial
+        own, other = (x and x.prediction for x in (omitted.choice, trained.choice))
+        if not (own and own.seconds and other and other.seconds):
+            return
+        is_all_reduce = ALGORITHMS[omitted.algorithm.kind].is_all_reduce
+        side = omitted.mpi_ranks, omitted.cell.condition, is_all_reduce
+        if side == (trained.ranks, trained.cell.condition, trained.is_all_reduce):
+            for fault in self.find_faults(omitted, run):
+                fraction = fault.time_fraction * own.seconds / other.seconds
+                yield fault._replace(time_fraction=fraction)
 
     @cached_property
     def _rows(self) -> dict[str, list[tuple[Trial, TrialFolder]]]:

@@ -284,7 +284,10 @@ def _check_probes(study: CollectedTrials) -> None:
         if not (choice and choice.needs_probes and path):
             continue
         trial = trials.read_trial(TrialFolder(path.parent))
-        if trial and (faults := list(checker.find_faults(trial, run))):
+        faults = list(checker.find_faults(trial, run)) if trial else []
+        for omitted, _ in study.omitted if trial and not trial.repeat else ():
+            faults += checker.find_omission_faults(omitted, run)
+        if faults:
             study.probe_faults[run.trial.id] = faults
 
 
@@ -527,7 +530,8 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
                 f"no trial in {folder} has finished, and {pending.describe(missing)}:"
                 " run or submit the study, unless dsgd-bench status shows a queued job"
             )
-    if reasons := [reason for study in studies for _, reason in study.omitted]:
+    omitted = [pair for study in studies for pair in study.omitted]
+    if reasons := [reason for trial, reason in omitted if trial.benchmark]:
         return (
             f"the benchmark has omitted every trial in {folder} ({min(reasons)}): "
             "choose a smaller --size"

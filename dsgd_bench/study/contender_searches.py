@@ -83,9 +83,13 @@ class ContenderSearches:
             for key, trial in enumerate(contenders)
             if _lacks_search(trial)
         }
-        results = {}
+        results: dict[str, RateSearch | None] = {}
+        for trial in contenders if unsearched else ():
+            if trial.choice and trial.choice.search:
+                results[_identify_form(trial)] = trial.choice.search
         for form, trial in _choose_conditions(unsearched).items():
-            results[form] = self._find_stored(form, trial) or self._search(form, trial)
+            search = results.get(form) or self._find_stored(form, trial)
+            results[form] = search or self._search(form, trial)
         applied = list(contenders)
         for key, (trial, _) in unsearched.items():
             search = results[_identify_form(trial)]
@@ -97,16 +101,16 @@ class ContenderSearches:
         return trials.read_trials(self._folder)
 
     def _find_stored(self, form: str, trial: Trial) -> RateSearch | None:
-        """Return the search that a trial of a form has taken, in any condition."""
+        """Return an earlier command's search of a form, from a similar pilot's rate."""
         for stored in self._stored_trials:
             search = stored.choice.search if stored.choice else None
             # The code of another trial's plug-ins must not be loaded.
-            is_usable = (
-                search
-                and search.epochs
-                and stored.sources.keys() == trial.sources.keys()
-            )
-            if is_usable and _identify_form(stored) == form:
+            has_same_code = stored.sources.keys() == trial.sources.keys()
+            if not (search and search.epochs and has_same_code):
+                continue
+            change = trial.optimizer.lr * search.lr_factor / stored.optimizer.lr
+            is_near = max(change, 1 / change) < math.sqrt(RATE_RATIO)
+            if is_near and _identify_form(stored) == form:
                 return search
         return None
 

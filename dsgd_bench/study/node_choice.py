@@ -96,7 +96,7 @@ def _list_unpredicted(costs: Costs, *, has_best: bool) -> set[int]:
     rows = defaultdict(list)
     for key, (trial, _) in costs.items():
         rows[trial.cell.row, trial.cell.is_per_node].append(key)
-    kept = set()
+    kept: set[int] = set()
     for keys in rows.values():
         first, _ = costs[keys[0]]
         is_known = has_best and _is_miss_predicted(first)

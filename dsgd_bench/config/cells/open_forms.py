@@ -32,7 +32,7 @@ from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.communication import FULL_PRECISION
-from dsgd_bench.spec.contenders import Role
+from dsgd_bench.spec.contenders import SEARCH_SEEDS, Role
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.forms import DROP_STRAGGLERS, PROBE_STEPS, FormsSpec
 from dsgd_bench.spec.trial import (
@@ -54,8 +54,8 @@ PROBE_LR = 1e-4
 TRAINED_UNDER_DELAYS = 2
 """Accumulations that all-reduce trains under random delays, where probes mislead."""
 
-SHORT_TARGET_STEPS, SHORT_TARGET_SEEDS = 1000, 3
-"""The search for a target below these steps is cheap and noisy, and has these seeds."""
+SHORT_TARGET_STEPS = 1000
+"""The search for a target below these steps is cheap and noisy, and has all seeds."""
 
 
 def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
@@ -161,7 +161,7 @@ def _count_search_seeds(trial: Trial, tables: Table) -> int:
     if trial.origins["rate"] not in ("pilot", "default"):
         return 0
     steps = resolve.read_target_steps(tables)
-    return SHORT_TARGET_SEEDS if steps < SHORT_TARGET_STEPS else 1
+    return len(SEARCH_SEEDS) if steps < SHORT_TARGET_STEPS else 1
 
 
 def take_place(trial: Trial) -> Trial:
@@ -257,6 +257,9 @@ def _without_condition(form: Trial) -> Trial:
     settings = dict(form.algorithm.settings)
     if DROP_STRAGGLERS in settings:
         settings[DROP_STRAGGLERS] = False
+    cell = form.cell
+    if form.slowdown.kind != "none":  # the progress display names the condition
+        cell = structs.replace(cell, condition="")
     return structs.replace(
         form,
         seed=0,
@@ -269,6 +272,7 @@ def _without_condition(form: Trial) -> Trial:
         tuning=None,
         origins={},
         choice=None,
+        cell=cell,
     )
 
 

@@ -7,7 +7,7 @@ changes no setting, so it is not recorded as a command.
 A faulty probe is moved too, with every repeat of the trials whose form it has chosen.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -32,7 +32,12 @@ from dsgd_bench.study import allocation
 from dsgd_bench.study.reuse.legacy_trials import move_aside
 from dsgd_bench.trace import command_record, pending
 from dsgd_bench.trace.reader import open_trace
-from dsgd_bench.trace.trials import SUPERSEDED, TrialLocator, list_superseded
+from dsgd_bench.trace.trials import (
+    SUPERSEDED,
+    TrialLocator,
+    list_superseded,
+    read_trial,
+)
 
 
 class Placement(NamedTuple):
@@ -188,22 +193,30 @@ def set_aside(study: Study, results: Path, *, dry_run: bool = False) -> set[str]
 def _find_faulty_probes(
     study: Study, places: TrialLocator
 ) -> dict[str, set[TrialFolder]]:
-    """Return the faulty probes behind the form of each trial that has any, by id."""
+    """Return the faulty probes behind the form of each trial that has any, by id.
+
+    Those of an omitted contender also count for the trials that ran in its place.
+    """
     checker = ProbeChecker(places.study_folder)
-    by_first_repeat: dict[str, set[TrialFolder]] = {}
+    probed = [x for x in study.trials if x.choice and x.choice.needs_probes]
+    firsts = {trial_id(x): x for x in map(open_forms.find_first_repeat, probed)}
+    omitted = {}
+    for name, first in firsts.items():
+        if first.contends and places.of(first).omitted.exists():
+            omitted[name] = read_trial(places.of(first)) or first
+    faulty: dict[str, set[TrialFolder]] = defaultdict(set)
+    for name, first in firsts.items():
+        with suppress(DsgdError):  # unfinished, or unreadable
+            run = summarize(open_trace(places.of(first).trace))
+            faulty[name].update(x.folder for x in checker.find_faults(first, run))
+            for other_name, other in omitted.items():
+                for fault in checker.find_omission_faults(other, run):
+                    faulty[name].add(fault.folder)
+                    faulty[other_name].add(fault.folder)
     found = {}
-    for trial in study.trials:
-        if not (trial.choice and trial.choice.needs_probes):
-            continue
-        first = open_forms.find_first_repeat(trial)
-        if (name := trial_id(first)) not in by_first_repeat:
-            by_first_repeat[name] = set()
-            with suppress(DsgdError):  # unfinished, or unreadable
-                run = summarize(open_trace(places.of(first).trace))
-                faults = checker.find_faults(first, run)
-                by_first_repeat[name] = {fault.folder for fault in faults}
-        if by_first_repeat[name]:
-            found[trial_id(trial)] = by_first_repeat[name]
+    for trial in probed:
+        if folders := faulty[trial_id(open_forms.find_first_repeat(trial))]:
+            found[trial_id(trial)] = folders
     return found
 
 

@@ -157,6 +157,10 @@ def test_a_later_command_repeats_no_run(contender, search, tmp_path):
     (undisturbed,), runs = search([contender()], best_at(1.0))
     assert (undisturbed.optimizer.lr, runs) == (1.7, [])
 
+    optimizer = structs.replace(trial.optimizer, lr=2.0)  # from another pilot
+    other = structs.replace(contender(), optimizer=optimizer)
+    assert search([other], best_at(2.0))[0][0].optimizer.lr == 2.0
+
 
 def test_a_failed_search_keeps_the_rate_of_the_pilot(contender, search):
     (trial,), _ = search([contender()], lambda _: None)

@@ -7,9 +7,12 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
+from dsgd_bench.analysis.probe_checks import ProbeChecker, ProbeFault
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.cells import open_forms
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.report.collect import collect
 from dsgd_bench.report.export.summary_files import to_json
 from dsgd_bench.study import contender_rounds, form_probes, node_choice
 from dsgd_bench.trace import trials
@@ -169,6 +172,24 @@ def test_a_full_sweep_and_the_contenders_have_separate_answers(tmp_path):
     simulate(tmp_path)
     (report,) = db.load(tmp_path).report.studies
     assert "SGP" not in {config.name for config in report.selected.configs}
+
+
+@pytest.mark.slow
+def test_a_faulty_probe_of_an_omitted_row_counts_against_its_side(
+    tmp_path, monkeypatch
+):
+    def find_faults(_checker, trial, _run):
+        if trial.algorithm.kind == "sgp":
+            yield ProbeFault(TrialFolder(tmp_path), "was disturbed", 0.5)
+
+    folder = simulate(tmp_path)
+    monkeypatch.setattr(ProbeChecker, "find_faults", find_faults)
+    (collected,) = collect(folder)
+    stored = {x.algorithm.kind: x for x in trials.read_trials(folder)}
+    sgp, adpsgd = (stored[kind].choice.prediction.seconds for kind in ("sgp", "adpsgd"))
+    ((name, (fault,)),) = collected.probe_faults.items()
+    assert name == trial_id(stored["adpsgd"])
+    assert fault.time_fraction == pytest.approx(0.5 * sgp / adpsgd)
 
 
 @pytest.mark.parametrize("command", ["run", "simulate", "submit"])

@@ -5,11 +5,13 @@ from collections import Counter
 from itertools import count
 
 import pytest
+from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench import report
 from dsgd_bench.analysis.probe_checks import read_probe
 from dsgd_bench.cli.rerun_option import select_for_run
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -184,6 +186,30 @@ def test_rerun_disturbed_repeats_the_probe_and_all_repeats_of_its_row(cluster):
     assert cluster.runs == {"watched": 1, "study": 2}
     assert cluster.widths == [NARROW] * 2
     assert cluster.read_answer() == ((), "")
+
+
+@pytest.mark.slow
+def test_rerun_disturbed_decides_anew_about_omitted_contenders(cluster):
+    changes = {
+        "forms.contenders": True,
+        "study.ranks": 2,
+        "study.budget.steps": 20,
+        "axes.algorithms": ["sgp"],
+        "axes.slowdowns": ["large-messages"],
+    }
+    study = structs.replace(db.read_study("sweep", changes), name="study")
+    cluster.events = ["disturbed"] * 2
+    cluster.run(study)
+    assert "--rerun-disturbed" in cluster.read_answer()[1]
+    places = trials.TrialLocator(cluster.results / "study")
+    forms = [x for x in study.trials if x.algorithm.kind.startswith("allreduce")]
+    assert {places.of(x).outcome for x in forms} == {"finished", "omitted"}
+
+    study = select_for_run(study, cluster.machine, cluster.results)
+    moved = disturbed_trials.set_aside(study, cluster.results)
+    assert moved == set(map(trial_id, forms))
+    cluster.run(study)
+    assert cluster.read_answer()[1] == ""
 
 
 def test_two_trials_of_a_row_never_get_the_same_accumulation(cluster):
