@@ -46,6 +46,7 @@ from dsgd_bench.analysis.stats.paired import (
 )
 from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 
@@ -300,6 +301,9 @@ def trial_info(
     servers = algorithm.servers(settings, trial.ranks) if algorithm else servers
     slowdown = slowdown_facts(trial)
     is_irregular = trial.slowdown.links.label or trial.failures.is_active
+    training = None
+    if algorithm and (trial.origins or trial.problem.settings.get("workload")):
+        training = find_training(trial, algorithm)
     return TrialInfo(
         study=study,
         id=trial_id(trial),
@@ -323,6 +327,7 @@ def trial_info(
         choice=trial.choice,
         cell=trial.cell,
         applied=describe_applied(trial, algorithm) if algorithm else {},
+        training=training,
         ranks_per_worker=trial.ranks_per_worker,
         nodes=trial.planned_nodes,
     )

@@ -5,7 +5,7 @@ from msgspec import structs
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.analysis import labels
 from dsgd_bench.config.cells.searches import BUDGET_MARGIN
-from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.spec.trial import Trial
 
 HEADINGS = {"rate": "learning rate, momentum", "budget": "budget", "target": "target"}
@@ -25,8 +25,7 @@ def describe_applied(trial: Trial, algorithm: Algorithm) -> dict[str, str]:
     """Return a text for each key of `Trial.origins`: "0.143, 0.88 (searched)"."""
     if not trial.origins:
         return {}
-    workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
-    optimizer = scale_optimizer(trial, workers, algorithm)
+    optimizer = find_training(trial, algorithm).optimizer
     rate = f"{optimizer.lr:.4g}"
     if optimizer.kind == "sgd":
         rate += f", {optimizer.momentum:g}{' Nesterov' if optimizer.nesterov else ''}"

@@ -1,9 +1,11 @@
 """The learning rate and weight decay that ``optimizer.scaling`` gives a trial."""
 
+from typing import NamedTuple
+
 from msgspec import structs
 
 from dsgd_bench.algorithms.facts import Facts
-from dsgd_bench.spec.trial import OptimizerSpec, Trial
+from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, Trial
 
 ADAMW_KINDS = ("adamw", "torch.optim.AdamW")
 ADAM_KINDS = ("adam", "torch.optim.Adam", *ADAMW_KINDS)
@@ -57,3 +59,31 @@ def scale_optimizer(
         return structs.replace(spec, weight_decay=spec.weight_decay * rule.decay_factor)
     decay = spec.options.get("weight_decay", TORCH_ADAMW_DECAY) * rule.decay_factor
     return structs.replace(spec, options=spec.options | {"weight_decay": decay})
+
+
+class AppliedTraining(NamedTuple):
+    """The values that a user's loop needs to train as a trial did.
+
+    Attributes
+    ----------
+    optimizer : OptimizerSpec
+        The optimizer after its scaling to the batch and the workers.
+    budget : BudgetSpec
+        The budget, with its limits in tokens and per rank converted to samples.
+    global_batch : float
+        Samples in one step of all workers.
+    """
+
+    optimizer: OptimizerSpec
+    budget: BudgetSpec
+    global_batch: float
+
+
+def find_training(trial: Trial, algorithm: Facts) -> AppliedTraining:
+    """Return the optimizer, budget and batch that a trial's workers applied."""
+    workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
+    return AppliedTraining(
+        scale_optimizer(trial, workers, algorithm),
+        trial.budget.in_samples(trial.problem, trial.mpi_ranks),
+        workers * trial.mean_step_batch,
+    )

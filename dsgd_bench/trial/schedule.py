@@ -14,10 +14,11 @@ import math
 
 from msgspec import structs
 
-from dsgd_bench.spec.trial import DECAYING_SCHEDULES, ScheduleSpec
-
-FIRST_WARMUP_MULTIPLIER = 1e-3
-"""Multiplier of a warm-up's first step; some algorithms divide by the learning rate."""
+from dsgd_bench.spec.trial import (
+    DECAYING_SCHEDULES,
+    FIRST_WARMUP_MULTIPLIER,
+    ScheduleSpec,
+)
 
 
 def fit_to_budget(schedule: ScheduleSpec, budget_epochs: float) -> ScheduleSpec:

@@ -2,10 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
 from dsgd_bench.analysis.decision.estimate import (
+    RowTime,
     SpeedupEstimate,
     WithheldEstimate,
     list_candidates,
@@ -20,6 +22,8 @@ from dsgd_bench.analysis.leader import Lead, count_required_runs, split_speedup
 from dsgd_bench.analysis.stats.alpha_spending import LOOK_SHARES
 from dsgd_bench.analysis.winners import (
     list_contenders,
+    median_epochs,
+    median_seconds,
     speedup_bound,
 )
 
@@ -52,6 +56,7 @@ def choose_result(
 
     if result.basis is Basis.SIMULATED_SEEDS:
         return result
+    result = replace(result, times=_list_measured_times(verdict))
     if lacks_baseline and not winner.trial.is_all_reduce:
         # The all-reduce without a time may be the best one.
         result = replace(result, speedup=None, interval=None, factors=None)
@@ -151,6 +156,14 @@ def _judge_leads(
     if all(lead.significant for lead in tested):
         return Outcome.WIN
     return Outcome.AHEAD
+
+
+def _list_measured_times(verdict: Verdict) -> tuple[RowTime, ...]:
+    times = []
+    for config in list_contenders(verdict.configs):
+        if (seconds := median_seconds(config)) < inf:
+            times.append(RowTime(config, seconds, median_epochs(config)))
+    return tuple(times)
 
 
 def _add_remedy(result: Result, verdict: Verdict, *, can_confirm: bool) -> Result:

@@ -55,7 +55,7 @@ class Result:
     factors : (float, float) or None
         The rival's relative throughput and samples, whose ratio is the speedup.
     times : tuple of RowTime
-        The estimated times of the rows with simulated seeds, if these are the `basis`.
+        The time of each row that has one on the `basis`.
     repeats : int
         Number of repeats that `Remedy.REPEATS` needs.
     close_rivals : tuple of ConfigSummary

@@ -15,8 +15,8 @@ To add a line to the answer:
 
 The existing lines are worded elsewhere: the opening in `finding`, the times in
 `main_table`, their caption, the method and the model in `setup`, each condition's
-result in `result_lines`, and the lines that begin with ``!`` in
-`report.warnings.checks`.
+result in `result_lines`, the code to paste in `training`, and the lines that begin with
+``!`` in `report.warnings.checks`.
 """
 
 from collections.abc import Sequence
@@ -36,6 +36,7 @@ from dsgd_bench.report.answer import (
     result_lines,
     setup,
     table,
+    training,
     verdict,
 )
 from dsgd_bench.report.answer.grid import Column, choose_headline
@@ -95,7 +96,8 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
     shows_all_rows = all_rows.keys() <= main_table.select_rows(shown).keys()
     is_whole = len(shown) == len(columns) and shows_all_rows
 
-    brief = _list_notes(columns, shown)
+    code, further_code = training.list_notes(shown)
+    brief = [*_list_notes(columns, shown), *code]
     caveats = [*_list_doubts(columns, shown), setup.describe_host_arithmetic(shown)]
     return Overview(
         lead=finding.describe_finding(shown),
@@ -112,7 +114,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         setup=(Note("Trained", setup.describe_model(columns)),),
         full_table=None if is_whole else all_times,
         tables=(TableSection("", all_times, ()),),
-        notes=(*brief, *_list_details(columns)),
+        notes=(*brief, *further_code, *_list_details(columns)),
         brief_notes=len(brief),
         caveats=tuple(filter(None, caveats)),
         has_grid=True,
@@ -128,7 +130,7 @@ def _split_result(place: str, column: Column) -> ResultText:
         subject = names.name_side(result.leader, result)
         if result.basis is Basis.SIMULATED_SEEDS:  # no evidence precedes the subject
             subject = names.name_subject(result.leader, result)
-        settings = notes.describe_forms([result.leader]) or result.leader.name
+        settings = training.describe_settings(result.leader)
     return ResultText(
         place,
         subject,

@@ -4,7 +4,7 @@ import textwrap
 from typing import Any
 
 from dsgd_bench.analysis.standard.advice.plan import Change, Plan
-from dsgd_bench.config.standard.training_call import (
+from dsgd_bench.config.training_call import (
     DDP_HOOK,
     LINE_WIDTH,
     format_ddp_loop,

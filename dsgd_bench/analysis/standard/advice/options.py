@@ -15,7 +15,7 @@ from dsgd_bench.analysis.standard.hours.prediction import compute_hours
 from dsgd_bench.analysis.standard.hours.targets import Target
 from dsgd_bench.analysis.stats.medians import Interval
 from dsgd_bench.config.standard.benchmark_forms import DELAYED_ROW, FORMS, AlgorithmForm
-from dsgd_bench.config.standard.training_call import can_shift_work
+from dsgd_bench.config.training_call import can_shift_work
 
 REMEDY_ERROR = 1.1
 """Factor by which the derived throughput of a remedy may differ from a run of it."""

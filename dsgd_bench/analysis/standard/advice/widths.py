@@ -20,7 +20,7 @@ from dsgd_bench.analysis.standard.hours import derivation
 from dsgd_bench.analysis.standard.hours.batch_curve import BatchCurve
 from dsgd_bench.analysis.step_model import time_step
 from dsgd_bench.config.standard.benchmark_forms import FormKey
-from dsgd_bench.config.standard.training_call import can_halve_messages
+from dsgd_bench.config.training_call import can_halve_messages
 from dsgd_bench.fabric.step_timers import SIXTEEN_BIT_AVERAGE_STREAMS, STREAMS_PER_PASS
 from dsgd_bench.spec.network import CPU_UPDATE, PCIE_STAGING
 

@@ -14,7 +14,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.metrics.goodput import GOODPUT
 from dsgd_bench.analysis.metrics.run_record import SPANS, span_fractions
-from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.analysis.winners import median_epochs, median_seconds
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, result_lines, table
 from dsgd_bench.report.answer.grid import Column
@@ -133,9 +133,9 @@ def split_time(config: ConfigSummary, baseline: ConfigSummary) -> dict[str, floa
     fractions = span_fractions(spans)
     seconds = {span: working * fractions.get(span, 0.0) for span in SPANS}
 
-    epochs, needed = _count_epochs(config), 1.0
+    epochs, needed = median_epochs(config), 1.0
     if epochs and median_seconds(baseline) < inf:
-        needed = min(1.0, _count_epochs(baseline) / epochs)
+        needed = min(1.0, median_epochs(baseline) / epochs)
     parts = {
         "baseline_compute": needed * seconds["compute"],
         "extra_samples": (1 - needed) * seconds["compute"],
@@ -144,14 +144,6 @@ def split_time(config: ConfigSummary, baseline: ConfigSummary) -> dict[str, floa
         "transfer": seconds["transfer"] + seconds["group"],
     }
     return parts | {"rest": max(0.0, total - sum(parts.values()))}
-
-
-def _count_epochs(config: ConfigSummary) -> float:
-    """Return the epochs that a row's runs process in its median time to target."""
-    pace = config.compared.median(
-        lambda run: run.target.seconds and (run.target.epochs or 0) / run.target.seconds
-    )
-    return median_seconds(config) * (pace or 0.0)
 
 
 def draw(panels: Sequence[Panel], per_row: int = PANELS_PER_ROW) -> Figure:

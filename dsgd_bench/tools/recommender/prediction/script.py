@@ -10,7 +10,7 @@ from pathlib import Path
 from jinja2 import StrictUndefined, Template
 
 from dsgd_bench.config.learning_rate import ScalingRule, scaling_rule
-from dsgd_bench.config.standard.training_call import (
+from dsgd_bench.config.training_call import (
     can_shift_work,
     format_sampler,
     list_arguments,

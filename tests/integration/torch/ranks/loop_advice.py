@@ -12,7 +12,7 @@ from dsgd_bench.config.standard.benchmark_forms import (
     SIXTEEN_BITS,
     AlgorithmForm,
 )
-from dsgd_bench.config.standard.training_call import (
+from dsgd_bench.config.training_call import (
     can_halve_messages,
     format_training_call,
 )

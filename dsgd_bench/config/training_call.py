@@ -1,9 +1,9 @@
-"""The training code that the standard benchmark and `recommend` print."""
+"""The training code that the sweep, the standard benchmark and `recommend` print."""
 
 import json
 import textwrap
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Protocol
 
 from dsgd_bench.algorithms import (
     ALGORITHMS,
@@ -14,7 +14,6 @@ from dsgd_bench.algorithms import (
 )
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Facts
-from dsgd_bench.config.standard.benchmark_forms import AlgorithmForm
 
 LINE_WIDTH, INDENT = 71, "    "
 
@@ -37,7 +36,19 @@ UNEQUAL_STEPS = (
 )
 
 
-def can_halve_messages(form: AlgorithmForm, facts: Algorithm | None = None) -> bool:
+class Form(Protocol):
+    """An algorithm with the settings that differ from its defaults."""
+
+    @property
+    def kind(self) -> str:
+        """The algorithm's name."""
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        """The settings, by name."""
+
+
+def can_halve_messages(form: Form, facts: Algorithm | None = None) -> bool:
     """Return whether a form has a 16-bit variant; `facts` are those of a plug-in."""
     if form.kind in list(ALGORITHMS):
         facts = ALGORITHMS[form.kind]
@@ -62,7 +73,7 @@ def format_ddp_loop(
 
 
 def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
-    form: AlgorithmForm,
+    form: Form,
     batch: int,
     accumulation: int,
     *,
@@ -70,6 +81,7 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
     facts: Algorithm | None = None,
     counts_tokens: bool = False,
     has_sampler: bool = False,
+    max_grad_norm: float = 0.0,
 ) -> list[str]:
     """Return the imports and a ``with`` block, in which ``...`` stands for the loop.
 
@@ -115,9 +127,10 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         ranks_per_worker=ranks_per_worker,
         has_sampler=has_sampler,
         steps_per_epoch=f"len(loader) // {accumulation}",
+        max_grad_norm=f"{max_grad_norm:g}" if max_grad_norm else "",
     )
     lines += DIFFERENCES_FROM_DDP
-    lines += _wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
+    lines += wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
     loop = INDENT + _format_loop(batch, accumulation, counts_tokens=counts_tokens)
     if facts and facts.servers(settings, 2):
         notes.append("a server reads no data: divide it among optimizer.workers ranks")
@@ -166,7 +179,7 @@ def format_sampler(
     arguments = [dataset, batch, f"accumulation_steps={accumulation}"]
     if max_batch:
         arguments.append(f"max_batch_size={max_batch}")
-    return _wrap_call("sampler = BalancedSampler", arguments, width=width)
+    return wrap_call("sampler = BalancedSampler", arguments, width=width)
 
 
 def _choose_all_reduce(settings: dict[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -192,7 +205,7 @@ def _format_value(value: object) -> str:
     return json.dumps(value) if isinstance(value, str) else repr(value)
 
 
-def _wrap_call(
+def wrap_call(
     start: str, arguments: list[str], end: str = "", width: int = LINE_WIDTH
 ) -> list[str]:
     """Return the lines of a call, which break only between its arguments."""

@@ -4,7 +4,7 @@ import pytest
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.standard.benchmark_forms import BALANCED_FORM, FORMS
-from dsgd_bench.config.standard.training_call import format_training_call
+from dsgd_bench.config.training_call import format_training_call
 
 
 def test_a_call_with_a_server_says_how_to_divide_the_data():

@@ -1,0 +1,100 @@
+"""The settings of a result's winner, and the code to paste for a user's workload."""
+
+from collections.abc import Sequence
+from math import inf
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.display_names import name_kind
+from dsgd_bench.analysis.winners import list_contenders, median_seconds
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.report.answer import training_code
+from dsgd_bench.report.answer.grid import Column, choose_headline
+from dsgd_bench.report.answer.overview import Note
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
+
+LABEL = "Train"
+
+
+def describe_settings(config: ConfigSummary) -> str:
+    """Return a row's form, with the settings that its name does not state."""
+    trial = config.trial
+    form = name_kind(trial.algorithm)
+    if trial.settings.get(DROP_STRAGGLERS):
+        form = config.name
+    parts = [form.partition("@")[0]]
+    if dtype := communication.sixteen_bit_dtype(trial.settings):
+        parts.append(f"{dtype} messages")
+    if trial.ranks_per_worker > 1:
+        parts.append(f"{trial.ranks_per_worker} ranks per worker")
+    if batch := trial.factors.get("problem.batch"):
+        parts.append(f"batch {batch} per rank")
+    if trial.accumulation > 1:
+        parts.append(f"{trial.accumulation} batches per step")
+    if trial.training:
+        optimizer = trial.training.optimizer
+        parts.append(f"learning rate {optimizer.lr:.3g}")
+        if optimizer.momentum:
+            kind = "Nesterov momentum" if optimizer.nesterov else "momentum"
+            parts.append(f"{kind} {optimizer.momentum:g}")
+    return ", ".join(parts)
+
+
+def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
+    """Return the code for the headline's leader, and that for all other compared rows.
+
+    Both are empty unless the study trains a workload.
+    """
+    columns = [x for x in shown if x.trial.factors.get("problem.workload")]
+    if not columns:
+        return [], []
+    headline = choose_headline(columns)
+    brief: list[Note] = []
+    further: list[Note] = []
+    for column in columns:
+        for index, config in enumerate(_list_compared(column)):
+            if lines := _format_row(config, column):
+                is_brief = column is headline and index == 0
+                note = Note(LABEL, "\n".join(lines), is_code=True)
+                (brief if is_brief else further).append(note)
+    if brief and further:
+        brief.append(Note("", "The page's details have this code for the other rows."))
+    return brief, further
+
+
+def _list_compared(column: Column) -> list[ConfigSummary]:
+    """Return the two sides of a result, beginning with the faster one."""
+    result = column.verdict.result
+    first = result.leader or column.verdict.winner
+    if first is None:
+        return []
+    sides = [x for x in (result.rival, result.baseline) if x and x is not first]
+    return [first, *(x for x in sides if median_seconds(x) < inf)]
+
+
+def _format_row(config: ConfigSummary, column: Column) -> list[str]:
+    """Return the code of a row, or else of the fastest row that a loop can run."""
+    introduction = ""
+    if reason := training_code.explain_refusal(config.trial):
+        introduction = f"A training loop cannot run {config.name}, because {reason}."
+        runnable = _find_runnable(column)
+        if runnable is None:
+            return training_code.format_comment(introduction)
+        config = runnable
+        introduction += f" The fastest row that it can run is {config.name}. "
+    run = config.compared.first
+    if run.trial.training is None:
+        return []
+    ranks = pluralize(run.trial.ranks, "rank")
+    condition = f" with {column.phrase}" if column.phrase else ""
+    introduction += f"To train as {config.name} did on {ranks}{condition}:"
+    code = training_code.format_code(run, run.trial.training)
+    return training_code.format_comment(introduction) + code
+
+
+def _find_runnable(column: Column) -> ConfigSummary | None:
+    for config in list_contenders(column.verdict.configs):  # best first
+        is_timed = median_seconds(config) < inf
+        if is_timed and not training_code.explain_refusal(config.trial):
+            return config
+    return None
