@@ -129,8 +129,7 @@ def add_built_modules(digest: str, problems: Iterable[bytes]) -> str:
 
     _builds[digest].update(problems)
     project = _find_project(digest)
-    built = {name: x.path for name, x in project.loaded.items() if x.is_built}
-    source = add_modules(_trusted_sources[digest], built)
+    source = add_modules(_trusted_sources[digest], project.find_built_modules())
     complete = source_digest(source)
     _trusted_sources[complete], _builds[complete] = source, _builds[digest]
     _projects[complete] = project  # a module may fail if it is executed twice

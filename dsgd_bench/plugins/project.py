@@ -25,7 +25,11 @@ from typing import Any, NamedTuple
 
 from dsgd_bench.plugins import dependencies, reloading
 from dsgd_bench.plugins.dependencies import find_spec, is_user_file, locate
-from dsgd_bench.plugins.stored_modules import locate_stored, read_stored
+from dsgd_bench.plugins.stored_modules import (
+    locate_stored,
+    read_stored,
+    select_unhashed,
+)
 from dsgd_bench.spec.source import PluginSource
 
 _bootstrap: Any = importlib._bootstrap
@@ -123,6 +127,20 @@ class Project:
             dependencies.module_hash(module.path) != module.sha256
             for module in self.loaded.values()
         )
+
+    def find_built_modules(self) -> dict[str, Path]:
+        """Return the modules that builds have loaded, and those that these may import.
+
+        The latter are added only if the scan of the plug-in's file has missed a module.
+        """
+        built = {name: x.path for name, x in self.loaded.items() if x.is_built}
+        imported: dict[str, Path] = {}
+        with self:
+            for name in select_unhashed(self.source, built):
+                if name not in imported and not name.startswith("."):
+                    imported |= dependencies.user_modules(name, "")
+            own = {name: x for name, x in imported.items() if is_user_file(str(x))}
+        return own | built
 
     def list_shared_unscanned(self) -> list[str]:
         """Return the loaded modules that are neither private nor in `source`."""
@@ -245,13 +263,15 @@ class Project:
 
     def _prepare_import(self, name: str) -> None:
         """Choose between the project's module and the process's; record the latter."""
+        if name == "__main__":
+            return
         self._claim(name)
         file = getattr(sys.modules.get(name), "__dict__", {}).get("__file__")
         if name not in self.loaded and isinstance(file, str) and is_user_file(file):
             is_known = name in (self.source.imports or ()) or file == self.source.place
             if not is_known and file.endswith(".py"):
                 self._record(name, file)
-                reloading.evict_edited({name: Path(file)})
+                reloading.evict_edited(dependencies.user_modules(name, ""))
 
     def _load(self, loader: Any, module: ModuleType) -> None:
         """Execute a module in place of `SourceFileLoader.exec_module`."""

@@ -120,11 +120,12 @@ def test_the_sibling_wins_over_a_module_on_the_path(monkeypatch):
 
 def test_a_module_that_the_session_has_imported_is_in_the_id(monkeypatch):
     write("work/train.py", PROBLEM.format(BY_NAME))
-    write("editable/zoo/net.py", "SIZE = 3")
+    write("editable/zoo/net.py", "from zoo.size import SIZE")
+    write("editable/zoo/size.py", "SIZE = 3")
     monkeypatch.syspath_prepend(Path("editable").absolute())
     importlib.import_module("zoo.net")
     (first,) = read_trials()
-    write("editable/zoo/net.py", "SIZE = 5")
+    write("editable/zoo/size.py", "SIZE = 5")
     (second,) = read_trials()
     assert trial_id(first) != trial_id(second)
     assert count_parameters(second) == 5
@@ -138,6 +139,15 @@ def test_an_installed_module_is_not_in_the_id(folder, monkeypatch):
     monkeypatch.syspath_prepend(Path(folder).absolute())
     (trial,) = read_trials()
     assert trial.problem.kind == f"Bowl@{loader.source_digest(PluginSource('', text))}"
+
+
+def test_the_calling_script_is_not_in_the_id(monkeypatch):
+    write("work/train.py", PROBLEM.format("importlib.import_module('__main__')"))
+    write("driver.py", "import dsgd_bench")
+    driver = str(Path("driver.py").absolute())
+    monkeypatch.setattr(sys.modules["__main__"], "__file__", driver, raising=False)
+    (source,) = read_trials()[0].sources.values()
+    assert source.imports == {}
 
 
 def test_each_swept_argument_adds_its_modules():
