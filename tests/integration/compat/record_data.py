@@ -32,6 +32,19 @@ COMMAND = [sys.executable, "-P", "-m", "dsgd_bench"]
 TIMEOUT = 600
 STOPPED = 75
 
+PROJECT = """\
+import importlib, os, sys
+sys.path.append(os.path.join(os.path.dirname(__file__), "src"))
+
+class Bowl:
+    samples = 256
+    def __init__(self, *, dimension: int = 6):
+        self.dimension = dimension * importlib.import_module("size").VALUE
+    def gradient(self, x, indices, out):
+        out[:] = x - importlib.import_module("center").VALUE / 3
+        return float(out @ out) / 2
+"""
+
 STUDY = """\
 [study]
 ranks = 3
@@ -123,6 +136,16 @@ def record_checkpoint(kind):
     stop.unlink()
     shutil.copytree(folder, Path("resumed", name))
     run("run", study, "--results", "resumed")
+
+
+def record_project():
+    """Simulate a problem that loads one module when it is built, and one later."""
+    Path("src").mkdir()
+    for name in "size", "center":
+        Path(f"src/{name}.py").write_text("VALUE = 2\n")
+    Path("bowl.py").write_text(PROJECT)
+    study = write_study("project", ["allreduce"])
+    run("simulate", study, "--set=problem.kind='bowl.py:Bowl'", "-j1")
 
 
 def record_release():
@@ -257,6 +280,7 @@ def main():
         record_results("run", "measured", ["allreduce", "adpsgd"])
         record_checkpoints()
         keep_figures("standard", run(*MARKED_BENCHMARK))
+        record_project()
     pack(arguments.name)
 
 

@@ -46,6 +46,7 @@ TRACE_FORMATS = {
     "58671c7d": 15,
     "trace-16": 16,
     "5c3c2c82": 16,
+    "trace-17": 17,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,

@@ -13,6 +13,7 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench import report
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.standard.markers import marker_metrics
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import dispatch
@@ -120,6 +121,17 @@ def test_report_prints_the_released_fom_names_and_replaces_the_summary(capsys):
     printed = figures_of_merit(capsys.readouterr().out)
     assert figures_of_merit(Path("measured.fom").read_text()).keys() <= printed.keys()
     assert summary.read_text() != written
+
+
+@pytest.mark.parametrize("version", ["trace-17"])
+def test_a_projects_modules_and_samples_are_read():
+    (path,) = traces("results/project")
+    opened = dsgd_bench.open_trace(path)
+    (source,) = opened.trial.sources.values()
+    assert source.siblings[source.paths["size"]] == "VALUE = 2\n"
+    environment = RunEnvironment.of(opened.provenance)
+    assert environment.unhashed_modules == ["center"]
+    assert environment.sample_fingerprint.parameters == 6 * 2
 
 
 @pytest.mark.parametrize("version", ["trace-10"])
