@@ -47,7 +47,8 @@ MISSED_BUDGETS = 2
 """The most that a miss counts, so that one seed does not decide. If every rate misses,
 the trials get this multiple of the budget."""
 
-TYPICAL_RATES = 4
+TYPICAL_RATES, TYPICAL_RATES_OF_ONE_SEED = 3, 4
+"""The rates of a planned search; the noise of one seed leads to an edge more often."""
 
 
 class _RunsDueError(Exception):
@@ -207,10 +208,10 @@ def list_typical_runs(contenders: node_choice.Costs) -> list[Trial]:
     }
     runs = []
     for trial in _choose_conditions(speeds).values():
-        limit = math.inf
-        for _ in range(TYPICAL_RATES):
+        limit, has_one_seed = math.inf, _count_seeds(trial) == 1
+        for _ in range(TYPICAL_RATES_OF_ONE_SEED if has_one_seed else TYPICAL_RATES):
             runs += _build_runs(trial, trial.optimizer.lr, limit)
-            if _count_seeds(trial) == 1 and trial.choice:
+            if has_one_seed and trial.choice:
                 count = trial.compute.accumulation
                 options = [x for x in trial.choice.options if x.accumulation == count]
                 limit = HOLD_FACTOR * (options[0].samples or math.inf)

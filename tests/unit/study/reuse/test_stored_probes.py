@@ -15,7 +15,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import allocation, outcomes, runner
+from dsgd_bench.study import allocation, contender_rounds, outcomes, runner
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.reuse import disturbed_trials
 from dsgd_bench.trace import pending, trials
@@ -189,7 +189,8 @@ def test_rerun_disturbed_repeats_the_probe_and_all_repeats_of_its_row(cluster):
 
 
 @pytest.mark.slow
-def test_rerun_disturbed_decides_anew_about_omitted_contenders(cluster):
+def test_rerun_disturbed_decides_anew_about_omitted_contenders(cluster, monkeypatch):
+    monkeypatch.setattr(contender_rounds, "FURTHER_ROUNDS", 0)  # these runs all miss
     changes = {
         "forms.contenders": True,
         "study.ranks": 2,
