@@ -29,7 +29,7 @@ PyTorch or a framework changes, and add no more.
   ``torch.distributed``, PMI and UCX.
 - ``frameworks/`` overrides private members of Trainer, Lightning and Accelerate. A
   major version other than Transformers 5 or Lightning 2 gets a warning.
-- A trial's ``trial/rank_meter.py`` reads ``torch._dynamo.utils.counters``.
+- A trial's ``trial/rank_meter.py`` reads TorchDynamo's counter of compiled graphs.
 """
 
 from importlib import import_module
