@@ -9,6 +9,7 @@ from typing import NamedTuple
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
+from dsgd_bench.analysis.decision.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.display_names import name_kind, name_label
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED, Disturbance
@@ -18,7 +19,6 @@ from dsgd_bench.analysis.metrics.run_record import (
     undisturbed_fraction,
 )
 from dsgd_bench.analysis.probe_checks import ProbeFault
-from dsgd_bench.analysis.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
 from dsgd_bench.spec.own_batch import list_replaced_keys

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
+from dsgd_bench.analysis.decision.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.unequal_samples import have_unequal_samples
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import join_first
 
