@@ -24,17 +24,16 @@ from typing import TYPE_CHECKING, Any
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config.cells import form_choice, open_forms
+from dsgd_bench.config.cells import open_forms
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.omission_reason import OmissionReason
-from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec.contenders import Prediction
-from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import FormChoice, SlowdownSpec, Study, Trial
+from dsgd_bench.spec.trial import FormChoice, Study, Trial
 from dsgd_bench.study import lock, node_choice
 from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.study.step_prediction import predict_step
 from dsgd_bench.trace import checkpoint, trials
 from dsgd_bench.trace.trials import PROBES, SEARCHES, TrialLocator
 
@@ -336,28 +335,3 @@ def _with_prediction(form: Trial, timings: Timings) -> Trial:
     seconds = epochs and epochs * timing.epoch_samples / throughput
     choice = structs.replace(form.choice, prediction=Prediction(throughput, seconds))
     return structs.replace(form, choice=choice)
-
-
-def predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:
-    """Return the seconds of a form's step, given a probe with another accumulation."""
-    from dsgd_bench.analysis import step_model  # only one rank needs it
-
-    facts, count = ALGORITHMS[form.algorithm.kind], form.compute.accumulation
-    gradient = timing.gradient / probed_count
-    if facts.balances and form.slowdown.kind == "constant":
-        drops = form.algorithm.settings.get(DROP_STRAGGLERS)
-        batches = count if drops else form_choice.predict_balanced_step(form)
-        return batches * gradient + timing.step - timing.gradient
-    waits_for = "neighbors" if facts.waits_for.startswith("neighbors") else "all"
-    model = step_model.StepModel(
-        form.ranks,
-        gradient,
-        timing.update,
-        waits_for="none" if facts.keeps_step is False else waits_for,
-        overlaps=bool(facts.overlapped_form_of) and "identical" not in facts.traits,
-        ranks_per_worker=form.ranks_per_worker,
-        group=timing.group,
-    ).fit(SlowdownSpec(), probed_count, timing.step)
-    is_modeled = form.slowdown.kind in MODELED_SLOWDOWNS
-    slowdown = form.slowdown if is_modeled else SlowdownSpec()
-    return step_model.time_step(model, slowdown, count)
