@@ -188,6 +188,7 @@ class StudyOutcome:
         self.countdown.complete(trial, has_finished=result == FINISHED)
         if result == STOPPED:
             self.stopped.append(trial)
+            self.countdown.is_timed = False  # the remaining trials will not run
             display.ended(trial, f"stopped: {stopping.describe_cause()}")
         elif result == FINISHED:
             self.finished += 1

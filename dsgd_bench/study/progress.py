@@ -163,7 +163,7 @@ class _CountColumn(ProgressColumn):
         text = f"{int(task.completed)}/{total}"
         if left := task.fields.get("left", task.time_remaining):
             text += f", {format_time_left(left)}"
-        return Text(text)
+        return Text(f"{text}  ")  # apart from the label
 
 
 class BarProgress:

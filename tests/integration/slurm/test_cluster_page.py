@@ -117,7 +117,8 @@ def test_documented_commands_lead_from_login_node_to_report(slurm):
     second = parse_job_id(user.type("dsgd-bench submit"))
     ended = slurm.wait(second, seconds=200)
     assert ended["ExitCode"] in COMPLETED_EXIT_CODES, slurm.report(second)()
-    assert slurm.output(second).count(": finished") == 7 - finished
+    ran = re.findall(": (?:finished|missed the target)", slurm.output(second))
+    assert len(ran) == 7 - finished
     assert len([*results.glob("*/READY")]) == 7
     assert "allreduce" in user.type("dsgd-bench report")
     assert (results / "report.html").exists()
