@@ -676,11 +676,11 @@ class TorchProblem(ProblemExtras):
         batch = self._usage.batch
         if not self._full_batch:
             others = dict.fromkeys((min(3, batch - 1), batch - 1, batch + 1))
-            if any(map(self._accepts_batch, filter(None, others))):
+            if batch == 1 or any(map(self._accepts_batch, others)):
                 return
             if not self._accepts_batch(batch):
                 return
-        is_accepted = self._accepts_batch(task.evaluation_batch)
+        is_accepted = self._usage.trains and self._accepts_batch(task.evaluation_batch)
         self._use_full_batches(task, task.evaluation_batch if is_accepted else batch)
         self.needs_full_batches, self._least_batch = True, batch
         self.caveats.append(FULL_BATCHES)

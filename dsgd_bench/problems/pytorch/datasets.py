@@ -122,7 +122,8 @@ class DatasetSamples:
 
     def is_reproducible(self) -> bool:
         """Return whether equal seeds give an equal batch, as far as it has tensors."""
-        indices = self.split(np.arange(min(2, self._length)), 2)[0]
+        count = min(2, self._length, self.evaluation_batch)
+        indices = self.split(np.arange(count), count)[0]
         first, second = (_tensors(self._collate_seeded(indices)) for _ in range(2))
         return all(
             a.shape == b.shape and bool(((a == b) | (a.isnan() & b.isnan())).all())
