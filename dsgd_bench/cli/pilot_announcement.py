@@ -13,7 +13,13 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import durations, plan, process_count, search_runs, workload_costs
+from dsgd_bench.study import (
+    durations,
+    plan,
+    process_count,
+    requested_gpus,
+    workload_costs,
+)
 from dsgd_bench.study.pilot import calibration, duration
 from dsgd_bench.study.pilot.runs import is_workload, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
@@ -73,7 +79,7 @@ def announce(
         summary = sweep_costs.announce(study, arguments, setup)
         if summary and summary.has_advice:
             return pilot
-    may_be_long = total is None and any(map(search_runs.needs_gpu, study.trials))
+    may_be_long = total is None and any(map(requested_gpus.needs_gpu, study.trials))
     if may_be_long or (total or 0) > LONG_SECONDS:
         lines = list(_advise(study, arguments, setup, total))
         for line in ["To shorten this, add any of these:", *lines] if lines else ():

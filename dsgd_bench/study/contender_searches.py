@@ -30,9 +30,9 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.study import node_choice, search_runs
-from dsgd_bench.study.pilot import stored_runs, workload_search
-from dsgd_bench.study.pilot.workload_search import RATE_RATIO
+from dsgd_bench.study import node_choice, requested_gpus
+from dsgd_bench.study.pilot import rate_search
+from dsgd_bench.study.pilot.rate_search import RATE_RATIO
 from dsgd_bench.study.reuse.disturbed_trials import has_ended
 from dsgd_bench.study.reuse.legacy_trials import move_aside
 from dsgd_bench.study.stacked.curves import Curve
@@ -135,7 +135,7 @@ class ContenderSearches:
                 lr = float(f"{start * RATE_RATIO**power:.3g}")
                 self._request(_build_runs(trial, lr, math.inf))
         try:
-            scores = workload_search.climb(score, start)
+            scores = rate_search.climb(score, start)
         except _RunsDueError:
             self._announce(form, trial)
             return None
@@ -160,7 +160,7 @@ class ContenderSearches:
             if folder.ready.exists():
                 try:
                     samples = open_trace(folder.trace).epoch_samples
-                    curve = stored_runs.read_curve(run, folder.trace, samples)
+                    curve = rate_search.read_curve(run, folder.trace, samples)
                     self._curves[name] = curve
                 except TraceError as error:
                     self._failures[name] = str(error)
@@ -224,7 +224,7 @@ def _has_crashed(folder: TrialFolder) -> bool:
 
 def _count_seeds(trial: Trial) -> int:
     """Return the seeds of a trial's search; 0 unless it is a workload's contender."""
-    is_workload = trial.problem.kind == "torch" or search_runs.needs_gpu(trial)
+    is_workload = trial.problem.kind == "torch" or requested_gpus.needs_gpu(trial)
     return trial.choice.search_seeds if trial.choice and is_workload else 0
 
 
@@ -292,7 +292,7 @@ def _build_runs(trial: Trial, lr: float, limit: float) -> list[Trial]:
         measure=measure,
         choice=None,
     )
-    run = workload_search.cut_short(run, limit)
+    run = rate_search.cut_short(run, limit)
     seeds = SEARCH_SEEDS[: _count_seeds(trial)]
     return [structs.replace(run, seed=seed) for seed in seeds]
 

@@ -13,7 +13,19 @@ from dsgd_bench.host import environment, job_gpus
 from dsgd_bench.io import printing
 from dsgd_bench.problems.synthetic import torch_supports_gpus
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.spec.trial import Study, Trial
+
+SMALL_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic", "quadratic")
+"""Built-in problems whose gradients a CPU computes about as quickly as a GPU."""
+
+
+def needs_gpu(trial: Trial) -> bool:
+    """Return whether a trial is on a GPU, and its model may be too slow on a CPU.
+
+    With an emulated size, the trained model is a small substitute for the real one.
+    """
+    is_small = trial.problem.kind in SMALL_PROBLEMS or trial.compute.parameters
+    return trial.compute.device != "cpu" and not is_small
 
 
 def add_job_gpus(machine: Machine) -> Machine:

@@ -20,18 +20,6 @@ from dsgd_bench.trace import Trace, open_trace
 FIRST_SEARCH_SEED = 2**62 + 10**6
 """Seeds of searches start here, above the largest seed that a study can have."""
 
-SMALL_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic", "quadratic")
-"""Built-in problems whose gradients a CPU computes about as quickly as a GPU."""
-
-
-def needs_gpu(trial: Trial) -> bool:
-    """Return whether a trial is on a GPU, and its model may be too slow on a CPU.
-
-    With an emulated size, the trained model is a small substitute for the real one.
-    """
-    is_small = trial.problem.kind in SMALL_PROBLEMS or trial.compute.parameters
-    return trial.compute.device != "cpu" and not is_small
-
 
 def move_to_cpu(trial: Trial) -> Trial:
     """Return a trial that computes on the CPU, as the simulator does."""

@@ -22,7 +22,12 @@ from dsgd_bench.io.update_lock import lock_records
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import PilotSpec
-from dsgd_bench.study import message_fit, plan, results_folder, search_runs
+from dsgd_bench.study import (
+    message_fit,
+    plan,
+    requested_gpus,
+    results_folder,
+)
 from dsgd_bench.study.pilot import (
     baseline,
     derived_searches,
@@ -302,7 +307,7 @@ def _add_searches(
         for search in (protocol.read_searches() if chosen.searches else ())
     ]
     tasks = {}
-    if not any(map(search_runs.needs_gpu, study.trials)):  # the simulator has none
+    if not any(map(requested_gpus.needs_gpu, study.trials)):  # the simulator has none
         for task in other_searches.list_tasks(study, runs, derived):
             start = [str(task.search.lr), str(task.search.momentum)]
             tasks[record.locate(setup.results / study.name, [task.trial], start)] = task

@@ -35,7 +35,7 @@ from dsgd_bench.spec.trial import (
     Study,
     Trial,
 )
-from dsgd_bench.study import durations, plan, search_runs, simulation
+from dsgd_bench.study import durations, plan, requested_gpus, search_runs, simulation
 from dsgd_bench.study.pilot import revisions, rules
 from dsgd_bench.study.pilot.rules import LossCurve
 from dsgd_bench.study.pilot.stored_runs import RunStore
@@ -80,7 +80,7 @@ NARROW_ACCUMULATION = 8
 def is_workload(study: Study) -> bool:
     """Return whether a study's model is PyTorch's, or needs a GPU."""
     return any(
-        trial.problem.kind == "torch" or search_runs.needs_gpu(trial)
+        trial.problem.kind == "torch" or requested_gpus.needs_gpu(trial)
         for trial in study.trials
     )
 

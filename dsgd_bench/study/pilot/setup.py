@@ -11,7 +11,7 @@ from dsgd_bench.config import tuned
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import gpu_memory, search_runs
+from dsgd_bench.study import gpu_memory, requested_gpus
 from dsgd_bench.study.pilot.runs import is_workload
 from dsgd_bench.study.pilot.stored_runs import RunStore
 
@@ -57,7 +57,7 @@ class PilotSetup:
             return self.machine is not None and backend == "mpi"
         is_in_job = job_env.job_variables() is not job_env.NO_JOB
         has_job = is_in_job or environment.is_rank() or self.machine.batch
-        needs_gpu = any(map(search_runs.needs_gpu, study.trials))
+        needs_gpu = any(map(requested_gpus.needs_gpu, study.trials))
         return needs_gpu or bool(has_job and is_workload(study))
 
     def open_store(self, study: Study) -> RunStore | None:
@@ -70,7 +70,7 @@ class PilotSetup:
             return None
         folder, machine = self.results / study.name, self.machine or Machine()
         check = None
-        if ranks and any(map(search_runs.needs_gpu, study.trials)):
+        if ranks and any(map(requested_gpus.needs_gpu, study.trials)):
             check = partial(gpu_memory.check_rows, study.trials, self.announce)
         return RunStore(
             folder, ranks, machine, self.launched_ranks, self.announce, check

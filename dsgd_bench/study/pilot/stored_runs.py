@@ -9,22 +9,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import numpy as np
-
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.errors import ConfigError, DsgdError, StoppedError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.target_margins import average_margins
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import plan, runner, simulation
 from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.study.pilot.rate_search import read_curve
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.stacked.curves import Curve
-from dsgd_bench.trace import open_trace
 from dsgd_bench.trace.trials import PILOT_RUNS, TrialLocator
 
 LOCKED_SECONDS = 1.0
@@ -130,17 +126,3 @@ def check_outcome(outcome: StudyOutcome) -> None:
         )
     if outcome.locked:
         time.sleep(LOCKED_SECONDS)
-
-
-@np.errstate(all="ignore")  # divergence is a valid result
-def read_curve(trial: Trial, path: Path, samples: float) -> Curve:
-    """Return the curve in a finished run's trace, in epochs of `samples`."""
-    trace, algorithm = open_trace(path), ALGORITHMS[trial.algorithm.kind]
-    workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
-    steps = np.nansum(trace["copy_steps"][:workers], axis=0)
-    epochs = steps * trial.step_batch / samples
-    margins = average_margins(trial.measure, trace)
-    curve = Curve(error=float(trace["loss_error"][-1]))
-    for point in zip(epochs, trace["loss_of_mean"], margins, strict=True):
-        curve.add(*map(float, point))
-    return curve

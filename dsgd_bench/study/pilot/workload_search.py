@@ -17,14 +17,12 @@ from dsgd_bench.config.cells.protocols import Search
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 from dsgd_bench.study.pilot import baseline, derived_searches, rules
+from dsgd_bench.study.pilot.rate_search import climb, cut_short
 from dsgd_bench.study.pilot.runs import PilotRuns
 from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import HOLD_FACTOR, GridResult, Outcome
 from dsgd_bench.study.stacked.problem import RunSettings
-
-RATE_RATIO, MAX_MOVES = 1.7, 6
-"""The ratio of neighboring rates, and the most rates beyond the first three."""
 
 TIE = 0.03
 """A lower rate that needs only this much more is chosen, because it is safer."""
@@ -151,24 +149,6 @@ def _minimize_loss(runs: PilotRuns, batches: int, momentum: float) -> float:
     return min(sorted(losses), key=losses.__getitem__)
 
 
-def climb(
-    score: Callable[[float], float], start: float, ratio: float = RATE_RATIO
-) -> dict[float, float]:
-    """Score rates around `start` until the lowest score is not at an edge."""
-    scores: dict[int, float] = {}
-
-    def find_rate(power: int) -> float:
-        return float(f"{start * ratio**power:.3g}")
-
-    best = 0
-    for _ in range(1 + MAX_MOVES):
-        for power in best, best - 1, best + 1:
-            if power not in scores:
-                scores[power] = score(find_rate(power))
-        best = min(sorted(scores), key=scores.__getitem__)
-    return {find_rate(power): value for power, value in scores.items()}
-
-
 def run_search(runs: PilotRuns, search: Search, trial: Trial, *, grows: bool) -> Search:
     """Return a search with its best rate; if it `grows`, a miss doubles the budget."""
     outcomes: dict[float, Outcome] = {}
@@ -222,24 +202,6 @@ def _train(
     )
     settings = RunSettings(lr, search.momentum, FIRST_SEARCH_SEED)
     return runs.train_stored(cut_short(trial, limit + 2 * step), [settings])[0]
-
-
-def cut_short(trial: Trial, limit: float) -> Trial:
-    """Return a trial that keeps its schedule, but ends after at most `limit` epochs.
-
-    That needs a budget in epochs alone, and a schedule that is not PyTorch's.
-    """
-    schedule, budget = trial.optimizer.schedule, trial.budget.epochs or 0.0
-    has_only_epochs = trial.budget == BudgetSpec(epochs=budget)
-    if limit >= budget or schedule.uses_torch or not has_only_epochs:
-        return trial
-    if schedule.needs_budget:
-        schedule = structs.replace(schedule, length=budget)
-    return structs.replace(
-        trial,
-        budget=BudgetSpec(epochs=float(f"{limit:.3g}")),
-        optimizer=structs.replace(trial.optimizer, schedule=schedule),
-    )
 
 
 def _summarize(

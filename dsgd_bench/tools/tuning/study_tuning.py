@@ -23,7 +23,7 @@ from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
-from dsgd_bench.study import plan, process_pool, search_runs
+from dsgd_bench.study import plan, process_pool, requested_gpus, search_runs
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.progress import show_task_progress
@@ -340,7 +340,9 @@ def _check_simulation(study: Study, tuner: Tuner, setup: TuningSetup) -> None:
     for trial in study.trials:
         compute = trial.compute
         is_timed_on_gpu = compute.device != "cpu" and compute.mode == "measured"
-        prefers_gpu = tuner.options.backend == "auto" and search_runs.needs_gpu(trial)
+        prefers_gpu = tuner.options.backend == "auto" and requested_gpus.needs_gpu(
+            trial
+        )
         if is_timed_on_gpu or prefers_gpu:
             raise _NotSimulatedError(
                 "the study needs a GPU, and the simulator uses none"

@@ -74,7 +74,7 @@ def search(tmp_path, monkeypatch):
                 curve.add(epochs, 1 / (1 + epochs), 1 - epochs / needed)
             return curve
 
-        monkeypatch.setattr(contender_searches.stored_runs, "read_curve", read_curve)
+        monkeypatch.setattr(contender_searches.rate_search, "read_curve", read_curve)
         searches, runs = ContenderSearches(tmp_path, is_in_job=False), []
         while True:
             searched, failed = searches.apply(contenders), []

@@ -12,8 +12,8 @@ from dsgd_bench.config import read_study
 from dsgd_bench.study.pilot import (
     baseline,
     calibration,
+    rate_search,
     revisions,
-    stored_runs,
     target_steps,
     workload_search,
 )
@@ -176,5 +176,5 @@ def test_a_stored_run_counts_the_samples_of_all_workers(tmp_path):
     trace["copy_steps"][:] = [0, 5, 10]
     trace["loss_of_mean"][:] = [2.0, 1.0, 0.0]
     path = synthetic.save(trace, tmp_path) / "trace.h5"
-    curve = stored_runs.read_curve(trace.trial, path, 640)
+    curve = rate_search.read_curve(trace.trial, path, 640)
     assert (curve.epochs, curve.crossing) == ([0, 1, 2], 1.5)

@@ -8,7 +8,13 @@ from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.pilot import record, revisions, workload_search, workload_table
+from dsgd_bench.study.pilot import (
+    rate_search,
+    record,
+    revisions,
+    workload_search,
+    workload_table,
+)
 from dsgd_bench.study.pilot.calibration import apply_record
 from dsgd_bench.study.pilot.record import PilotRecord
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
@@ -154,7 +160,7 @@ def test_an_added_algorithm_is_searched_at_any_size(pilot, ranks):
 
 @pytest.mark.parametrize(("power", "count"), [(0, 3), (1, 4), (-3, 6), (50, 9)])
 def test_a_search_goes_on_only_while_its_best_rate_is_at_an_edge(power, count):
-    best = 0.01 * workload_search.RATE_RATIO**power
-    scores = workload_search.climb(lambda lr: abs(math.log(lr / best)), 0.01)
+    best = 0.01 * rate_search.RATE_RATIO**power
+    scores = rate_search.climb(lambda lr: abs(math.log(lr / best)), 0.01)
     assert len(scores) == count
     assert (min(scores) < best < max(scores)) == (power != 50)
