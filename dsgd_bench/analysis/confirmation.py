@@ -17,7 +17,12 @@ from functools import cached_property
 from math import inf
 from typing import NamedTuple
 
-from dsgd_bench.analysis.comparison import ConfigSummary, select_seeds, share_seeds
+from dsgd_bench.analysis.comparison import (
+    ConfigSummary,
+    select_seeds,
+    share_seeds,
+    split_by_condition,
+)
 from dsgd_bench.analysis.expected_times import ExpectedSamples, choose_best_on_average
 from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup
 from dsgd_bench.analysis.stats.alpha_spending import unanimous_pairs
@@ -213,6 +218,21 @@ def find_confirmations(
             is_superseded = _is_superseded(configs, confirmation)
             found.append(replace(confirmation, is_superseded=is_superseded))
     return found
+
+
+def outvote_first_misses(
+    configs: Sequence[ConfigSummary], stored: StoredConfirmations
+) -> list[ConfigSummary]:
+    """Return a study's rows; a confirmed one that missed at first gets all its seeds.
+
+    The seeds that all rows share would leave it without a time, and so without a rank.
+    """
+    missed = set()
+    for members in split_by_condition(configs).values() if stored.records else ():
+        for confirmation in find_confirmations(members, stored):
+            if confirmation.is_complete and median_seconds(confirmation.faster) == inf:
+                missed.add(confirmation.faster.trial.id)
+    return [replace(x, shared=None) if x.trial.id in missed else x for x in configs]
 
 
 def _is_superseded(

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup, group_runs
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.confirmation import outvote_first_misses
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.expectations.checks import check_expectations
@@ -127,7 +128,8 @@ class StudyReport:
     @classmethod
     def of(cls, collected: CollectedTrials) -> "StudyReport":
         """Analyze the trials collected from one study folder."""
-        configs = tuple(compare_configs(group_runs(collected.runs)))
+        compared = compare_configs(group_runs(collected.runs))
+        configs = tuple(outvote_first_misses(compared, collected.confirmations))
         if cls is StudyReport and any(config.trial.target for config in configs):
             configs = tuple(name_conditions(configs))
         invalid = {trial.trial_id for trial in collected.verified if trial.failed}

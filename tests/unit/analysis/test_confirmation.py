@@ -4,7 +4,14 @@ from itertools import product
 
 import pytest
 
-from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
+from dsgd_bench.analysis.aggregation import group_runs
+from dsgd_bench.analysis.comparison import compare_configs
+from dsgd_bench.analysis.confirmation import (
+    NEW_SEEDS,
+    choose_pair,
+    outvote_first_misses,
+)
+from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.expected_times import ExpectedSamples
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.api.confirming_trials import read_searched_samples
@@ -92,6 +99,16 @@ def test_the_new_seeds_decide_whichever_side_led(first_seconds, seconds, winner)
     assert (result.rival.name, result.speedup) == ("SGP", pytest.approx(1 / seconds))
     assert bool(verdict.unconfirmed) == (first_seconds < 1.0 < seconds)
     assert choose_pair(verdict.configs, verdict.confirmations) is None
+
+
+def test_a_miss_in_the_first_run_does_not_hide_a_confirmed_lead():
+    runs = make_runs("sgp", None, *[0.5] * NEW_SEEDS) + make_runs("adpsgd", 2.0)
+    runs += make_runs("allreduce", *[1.0] * (1 + NEW_SEEDS))
+    stored = store_confirmation("sgp", "allreduce", ("sgp", "allreduce", "adpsgd"))
+    configs = outvote_first_misses(compare_configs(group_runs(runs)), stored)
+    (verdict,) = decide_conditions(configs, stored=stored)
+    assert verdict.result.winner.name == "SGP"
+    assert verdict.result.speedup == pytest.approx(2.0)
 
 
 @pytest.mark.parametrize(("seconds", "is_tested"), [(0.6, True), (1.6, False)])
