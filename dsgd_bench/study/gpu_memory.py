@@ -37,6 +37,8 @@ def check_rows(
     capacity = reader.read_provenance(trace)[0].get(GPU_CAPACITY_KEY)
     if not isinstance(capacity, int):
         return
+    first = reader.open_trace(trace).trial  # it has fitted, whatever PyTorch caches
+    capacity = max(capacity, count_gpu_vectors(first) * plan.model_bytes(first))
     least: dict[str, float] = {}
     most: dict[str, float] = {}
     for trial in (*trials, *open_forms.unfold(trials)):

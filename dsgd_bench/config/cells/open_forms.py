@@ -87,8 +87,9 @@ def fold(trials: Sequence[Trial], tables: Table) -> list[Trial]:
             widths = widths[-1:]
         role = _find_role(row[0], options, piloted)
         if role or (options.probe and len(row) * len(widths) > 1):
+            timed = list(map(_with_seconds, row)) if role else row
             choice = FormChoice(
-                _list_options(row, tables),
+                _list_options(timed, tables),
                 widths,
                 role=role,
                 search_seeds=_count_search_seeds(row[0], tables) if role else 0,
@@ -350,6 +351,12 @@ def _build_option(
 
 def _follows_formula(trial: Trial) -> bool:
     return "formula" in trial.origins.values()
+
+
+def _with_seconds(trial: Trial) -> Trial:
+    """Give measured gradients a time, without which no transfer ratio has an effect."""
+    compute = structs.replace(trial.compute, seconds=trial.compute.seconds or 1.0)
+    return structs.replace(trial, compute=compute)
 
 
 def _with_ratio(trial: Trial, ratio: float) -> Trial:

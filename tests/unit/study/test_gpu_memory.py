@@ -1,6 +1,7 @@
 """The memory of a GPU's rank in a plan, and the check after the pilot's first run."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
@@ -48,6 +49,8 @@ def check_rows(monkeypatch, gib):
     monkeypatch.setattr(
         gpu_memory.reader, "read_provenance", lambda _: (provenance, {})
     )
+    first = SimpleNamespace(trial=gpu_trial("allreduce"))
+    monkeypatch.setattr(gpu_memory.reader, "open_trace", lambda _: first)
     lines = []
     gpu_memory.check_rows(
         [gpu_trial("adpsgd"), gpu_trial("dasgd")], lines.append, Path()
@@ -61,6 +64,8 @@ def test_the_check_names_only_the_rows_that_do_not_fit(monkeypatch):
     assert "forms of DASGD (up to 8 GiB) in the 7.5 GiB" in warning
     with pytest.raises(ConfigError, match=r"vectors of DASGD \(up to 8 GiB\) in the 6"):
         check_rows(monkeypatch, 6)
+    with pytest.raises(ConfigError, match=r"vectors of DASGD .* in the 5 GiB"):
+        check_rows(monkeypatch, 1)  # the first run has fitted, and it needs 5 GiB
 
 
 def test_the_first_run_of_a_pilot_is_checked_before_the_second(tmp_path):

@@ -7,12 +7,13 @@ from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import open_forms
-from dsgd_bench.spec.trial import ComputeSpec, ProblemSpec
+from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study import node_choice
 
 CHANGES = {
     "forms.contenders": True,
     "study.ranks": 8,
+    "compute.mode": "measured",
     "axes.algorithms": ["adpsgd", "dasgd"],
     "axes.slowdowns": ["none"],
 }
@@ -21,9 +22,9 @@ CHANGES = {
 @pytest.fixture(scope="module")
 def rivals():
     """The open trials, as a workload with measured gradients has them."""
-    changed = {"problem": ProblemSpec("torch"), "compute": ComputeSpec()}
+    problem = ProblemSpec("torch")
     trials = read_study("sweep", CHANGES).trials
-    return {x.algorithm.kind: structs.replace(x, **changed) for x in trials}
+    return {x.algorithm.kind: structs.replace(x, problem=problem) for x in trials}
 
 
 def test_a_slow_all_reduce_selects_the_search_with_long_delays(rivals):
@@ -32,7 +33,7 @@ def test_a_slow_all_reduce_selects_the_search_with_long_delays(rivals):
     for all_reduce, ratio in (1e-5, ratios[0]), (100.0, ratios[-1]):
         option = open_forms.find_option(dasgd, 1, "float32", all_reduce, 0.25)
         assert option.transfer_ratio == ratio
-    assert ratios[0] < ratios[-1]
+    assert option.samples is None  # DASGD misses the target with such delays
 
 
 def test_a_row_that_needs_faster_links_trains_only_for_lack_of_others(rivals):
