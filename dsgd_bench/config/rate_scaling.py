@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
+from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, Trial
 
@@ -79,7 +80,7 @@ class AppliedTraining(NamedTuple):
     global_batch: float
 
 
-def find_training(trial: Trial, algorithm: Facts) -> AppliedTraining:
+def find_training(trial: Trial, algorithm: Algorithm) -> AppliedTraining:
     """Return the optimizer, budget and batch that a trial's workers applied."""
     workers = trial.ranks - algorithm.servers(trial.algorithm.settings, trial.ranks)
     return AppliedTraining(

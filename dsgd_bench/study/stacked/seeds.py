@@ -27,6 +27,7 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study import durations, search_runs
+from dsgd_bench.study.requested_gpus import SMALL_PROBLEMS
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.problem import RunSettings
@@ -57,7 +58,7 @@ def find_obstacle(trial: Trial) -> str:
 
     The text may have a field for the name of the trial's row.
     """
-    if trial.problem.kind not in search_runs.SMALL_PROBLEMS or (
+    if trial.problem.kind not in SMALL_PROBLEMS or (
         trial.problem.settings.get("batch_norm") or trial.optimizer.uses_torch
     ):
         return "they would take too long for this model"

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 from advised_cluster import ALL_HOSTS, list_hosts
 
 from dsgd_bench import algorithms
-from dsgd_bench.config.standard import benchmark_forms, training_call
+from dsgd_bench.config import training_call
+from dsgd_bench.config.standard import benchmark_forms
 from loss_runs import tuning
 from loss_runs.workloads import Workload
 

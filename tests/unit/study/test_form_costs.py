@@ -91,7 +91,7 @@ def test_a_probe_has_its_form_but_neither_the_slowdown_nor_the_seed(open_trials)
     assert probe.budget.steps == 12
     straggler = SlowdownSpec(kind="constant", ranks=(0,), factor=10.0)
     other = structs.replace(trial, seed=5, repeat=2, slowdown=straggler)
-    assert open_forms.build_probe(other, 2, "bfloat16") == probe
+    assert trial_id(open_forms.build_probe(other, 2, "bfloat16")) == trial_id(probe)
 
 
 @pytest.mark.parametrize(
