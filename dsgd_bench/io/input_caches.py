@@ -36,5 +36,5 @@ def add(folder: Path, signatures: Mapping[Path, str]) -> None:
         for file, signature in signatures.items()
     ]
     if lines:
-        with suppress(OSError), (folder / RECORD_FILE).open("a") as record:
-            record.write("".join(lines))
+        with suppress(OSError), (folder / RECORD_FILE).open("ab") as record:
+            record.write("".join(lines).encode())

@@ -52,7 +52,8 @@ def _list_installed(folder: str) -> set[str]:
     names = set()
     with suppress(OSError, TypeError):
         for record in Path(folder).glob("*.dist-info/RECORD"):
-            for line in record.read_text(errors="replace").splitlines():
+            text = record.read_text(encoding="utf-8", errors="replace")
+            for line in text.splitlines():
                 names.add(line.partition(",")[0].partition("/")[0])
     return names
 

@@ -50,6 +50,7 @@ NAME_TABLES = {
     "config/standard/benchmark_forms.py",
     "config/cells/formula.py",
     "config/cells/protocols.py",
+    "report/answer/network.py",
     "report/export/records.py",
     "report/standard/failed_rows.py",
     "tools/bench/widths.py",
@@ -57,7 +58,8 @@ NAME_TABLES = {
     "tools/sample_factors/published_gossip.py",
 }
 """Files that list built-in algorithms: the core ones, those with known faults,
-settings, forms or searches, or those whose state survives an elastic restart."""
+settings, forms or searches, or those whose state survives an elastic restart. In
+``network.py``, the name is a key of ``[network]``."""
 
 
 @pytest.mark.slow

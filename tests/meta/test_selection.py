@@ -243,7 +243,7 @@ def test_a_new_test_file_for_the_sweep_is_in_the_quick_tier(folder):
     [
         ("unit/study/pilot/test_new.py", 0.5, [], True),
         ("unit/study/pilot/test_new.py", 0.51, [], False),
-        ("unit/study/pilot/test_new.py", 0.4, [pytest.mark.mpi], False),
+        ("unit/study/pilot/test_new.py", 0.4, [SimpleNamespace(name="mpi")], False),
         ("unit/tools/test_new.py", 0.06, [], False),
         ("unit/tools/test_new.py", 0.0, [], True),
     ],

@@ -13,7 +13,7 @@ from typing import Any, cast
 import numpy as np
 from msgspec import structs
 
-from dsgd_bench.algorithms import ALGORITHMS, BASELINE
+from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
 from dsgd_bench.config import networks, read_study, sweep, tuned
 from dsgd_bench.config.cells import forms, resolve
 from dsgd_bench.config.cells.protocols import SHIPPED, SMALL_RATIO, Protocol, Search
@@ -69,9 +69,6 @@ BATCHED_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic")
 
 MAX_TORCH_BATCH, MAX_TORCH_PARAMETERS = 128, 1_000_000
 """Sizes up to which a PyTorch model is assumed to have memory for the global batch."""
-
-
-OVERLAPPED_BASELINE = "allreduce-bucketed"
 
 NARROW_ACCUMULATION = 8
 """The most accumulation with which the smaller job of ``submit`` runs all-reduce."""
