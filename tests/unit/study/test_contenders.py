@@ -7,15 +7,18 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
+from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.probe_checks import ProbeChecker, ProbeFault
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.cells import open_forms
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.collect import collect
 from dsgd_bench.report.export.summary_files import to_json
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.study import contender_rounds, form_probes, node_choice
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import open_trace, trials
 from dsgd_bench.trace.trials import TrialLocator
 
 pytestmark = pytest.mark.usefixtures("no_figures")
@@ -155,6 +158,37 @@ def test_rows_that_wait_for_a_straggler_are_omitted_with_their_throughput(tmp_pa
     assert sgp["predicted_samples_per_second"] == pytest.approx(200, rel=0.05)
     assert "the best rival" in sgp["reason"]
     assert "SGP" not in {point["row"] for point in summary["points"]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_default", [True, False])
+def test_balanced_forms_run_at_their_predicted_throughput(is_default, tmp_path):
+    changes = {
+        "study.ranks": 3,
+        "axes.slowdowns": ["4x"],
+        "axes.algorithms": ["adpsgd"],
+        "forms.always": ["allreduce-balanced"],
+        "compute.accumulation": 4,
+        "compute.keep_batch": is_default,
+        "compute.balance_steps": is_default,
+        "study.budget.samples": 1200,
+    }
+    ratios = {}
+    for folder in trials.find(simulate(tmp_path, changes)):
+        trial = trials.read_trial(folder)
+        if trial.algorithm.kind == "allreduce-balanced":
+            measured = summarize(open_trace(folder.trace)).times.samples_per_second
+            drops = trial.algorithm.settings[DROP_STRAGGLERS]
+            ratios[drops] = trial.choice.prediction.throughput / measured
+    assert ratios == pytest.approx({True: 1, False: 1}, abs=0.1)
+
+
+@pytest.mark.slow
+def test_a_report_before_the_first_trial_has_ended_does_not_blame_omissions(tmp_path):
+    for folder in trials.find(simulate(tmp_path)):
+        folder.ready.unlink(missing_ok=True)
+    with pytest.raises(TraceError, match="wait for the study to finish"):
+        db.load(tmp_path)
 
 
 @pytest.mark.slow
