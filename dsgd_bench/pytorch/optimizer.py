@@ -381,6 +381,10 @@ class DistributedOptimizer(Optimizer):
 
         Notes
         -----
+        - Six algorithms are supported. With a killed node, ``allreduce`` and
+          ``allreduce-bucketed`` lose nothing, ``localsgd`` and ``diloco`` lose its
+          steps in this round, and ``adpsgd`` and ``sgp`` lose its updates that no
+          neighbor has received.
         - ``diloco`` with both ``tau`` and a codec, and nested blocks, are not
           supported. An unsupported script can use `stop_signals` instead: SIGTERM to
           one node then makes all ranks save and end with status 75, so that torchrun

@@ -1,5 +1,8 @@
 """The further rounds of ``forms.contenders``, for a side that misses its prediction.
 
+If a side's best time, averaged over its search and its run, exceeds the prediction of
+an omitted form by `CLOSE_FACTOR`, the best such form is searched and trained too.
+
 The rounds are derived anew from the stored runs, so a requeued job repeats them.
 """
 

@@ -3,6 +3,10 @@
 A form is searched once, in the cheapest condition in which it contends. Its search is a
 function of the stored runs, so after a stop it asks for the same ones again. The result
 is a factor on the pilot's rate, and is stored in each trial that takes it.
+
+A search tries three rates that are `RATE_RATIO` apart, goes on while the best is at an
+edge, and takes the lower of two nearly equal ones. It has three seeds for a target
+below 1,000 steps, and otherwise one. No trial uses these seeds.
 """
 
 import math

@@ -2,8 +2,12 @@
 
 With ``forms.probe``, a row's form with a worker per rank competes with its form with
 one worker per node. One is omitted only for a clear loss, because the predicted samples
-are rough. With ``forms.contenders``, all forms of a *side* compete: the forms of
-all-reduce in one condition, or all its rivals there.
+are rough. Both train if the ranks' speeds vary, or if the study writes the learning
+rate, because the probes and the searches then predict nothing.
+
+With ``forms.contenders``, all forms of a *side* compete: the forms of all-reduce in one
+condition, or all its rivals there. Those within `CLOSE_FACTOR` of the side's best
+train, and so does every row without a prediction.
 """
 
 import math

@@ -2,7 +2,10 @@
 
 One run measures the time per sample well, but its samples to the target vary by seed.
 A row's time on each simulated seed is therefore its measured time per sample, times
-that seed's samples. The estimate is withheld if the simulation is unlike the run.
+that seed's samples. The speedup is the geometric mean over the seeds.
+
+The estimate is withheld if the simulation is unlike the run. `Obstacle` lists the
+reasons, and the constants below give their limits.
 """
 
 from collections.abc import Sequence

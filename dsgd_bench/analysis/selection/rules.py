@@ -2,6 +2,20 @@
 
 The latest command defines the experiment. Earlier ones add sizes, repeats and
 algorithms to it, but no other settings, and no code that has been edited since.
+
+- Earlier trials are left out if they have another problem, data file, target, gradient
+  time, learning rate, budget, slowdown, network or protocol. So are those with the same
+  ranks on another number of nodes, and those that differ in ``forms.contenders``.
+- A new run replaces an earlier one with the same seed.
+- After an edit of a plug-in, or a change of one algorithm's settings, only the earlier
+  trials of that algorithm are left out. If all-reduce has thereby become over 10 %
+  slower, the answer doubts a rival's win.
+- A command without a finished trial, such as one whose job is queued, leaves the
+  earlier answer in place.
+
+The selection applies to the answer, the key figures, the warnings and ``winners`` in
+``summary.json``. All trials stay in ``summary.csv``, the other figures, ``--verbose``
+and the FOM lines of ``report``.
 """
 
 from collections import defaultdict

@@ -24,7 +24,10 @@ DESCRIPTION = """\
 Measure each algorithm's sample factor: the samples that it needs for a
 validation loss, divided by those that tuned AllReduce-SGD needs. Every
 algorithm is tuned with equal effort. The same command resumes an interrupted
-measurement."""
+measurement.
+
+The exit status is 4 if an algorithm diverged, 1 if one failed, and 2 if the
+baseline does not improve with a larger budget."""
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -134,7 +134,8 @@ def write_workload(arguments: argparse.Namespace) -> int:
     workload = "--workload", f"{file}:make"
     options = "--optimizer", "adamw", "--batch", "2", "--contenders", "--confirm"
     _print_next_step(file, "run", "sweep", *workload, *options)
-    _print_benchmark_step("run", "standard", *workload)
+    standard = shlex.join(["dsgd-bench", "run", "standard", *workload])
+    printing.print_line(f"to predict a run that is too long to sweep: {standard}")
     return 0
 
 
@@ -158,6 +159,8 @@ def write_machine(arguments: argparse.Namespace) -> int:
     file = _copy_template(shipped.machine_file(arguments.source), arguments.file)
     _print_next_step(file, "doctor", "--machine", str(file))
     if arguments.source == DEFAULT_MACHINE:
+        machine = "--machine", str(file), "--nodes", "2,4"
+        _print_benchmark_step("submit", "sweep", *machine, "--dry-run")
         printing.print_line(
             "if your nodes have GPUs, set gpus_per_node and ranks_per_node to their "
             "number: otherwise the jobs request none"

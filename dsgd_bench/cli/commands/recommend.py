@@ -48,7 +48,19 @@ DESCRIPTION = """\
 Predict which plan reaches the target loss first on a given machine: the nodes,
 batch and algorithm, compared with the best plan in plain PyTorch. --script writes
 its training script. A --workload or --study that is small enough is trained
-instead, in short runs. --target, --trials and --repeats also select short runs."""
+instead, in short runs. --target, --trials and --repeats also select short runs.
+Without a workload, these train only a small stand-in network, so do not choose
+an algorithm from that result.
+
+Adapt a written script in four steps:
+  1. Replace the stand-in model, data and loss. Initialize a model that exceeds
+     the host's memory on the meta device.
+  2. Enter the global batch, learning rate, weight decay and clipping threshold
+     of your DDP run, and check IS_FINE_TUNING if the script has it. The script
+     scales these values, and you tune from there.
+  3. Time a few steps. If they differ from the prediction, run recommend again
+     with a measured --gradient-time and --profile.
+  4. Add checkpoints."""
 
 
 def _parse_slowdown_factor(text: str) -> float:

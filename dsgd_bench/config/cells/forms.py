@@ -2,7 +2,8 @@
 
 A cell's forms follow from its own facts. With large messages or a slow link, every
 algorithm sends 16 bits and accumulates. Its other forms are declared in its `Facts`.
-A form never changes a setting that the study has written.
+A form never changes a setting that the study has written. A model with more parameters
+than ``[large_messages]`` gets these forms in every condition.
 
 Without ``forms.probe``, every accumulation trains in bfloat16, and the smallest one in
 float32 too. A condition of ``[large_messages]`` whose links are simulated or throttled

@@ -1,7 +1,19 @@
 """The source of a cell's target, learning rate and budget.
 
 Under ``tune.pilot``, each of the three is written, searched or from the formula, from
-the pilot, or a default, in that order. The rate and the momentum count as one key.
+the pilot, or a default, in that order. The rate and the momentum count as one key, so
+writing one of them gives the other its default.
+
+- A written rate or budget holds for ``study.reference_ranks``. Fewer ranks get a lower
+  rate, and more ranks or more accumulation get a larger budget.
+- The shipped searches ran in the simulator, without slowdowns, and on seeds that no
+  study uses. They cover 1 to 64 ranks, or up to 16 for DASGD with large messages. A
+  cell takes the search with the nearest number of ranks and network, and `search_fit`
+  decides whether that still counts as tuned.
+- A searched budget is tight, so it is tripled if the study writes a setting that could
+  slow the training.
+- A worker of g ranks gets the settings of one rank with g times the batch.
+- Each swept problem has its own target, whereas swept optimizers share one.
 """
 
 from collections.abc import Callable, Sequence

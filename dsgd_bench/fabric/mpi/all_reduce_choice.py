@@ -1,4 +1,17 @@
-"""Timing of the library's all-reduce against the ring, before the clock starts."""
+"""Timing of the library's all-reduce against the ring, before the clock starts.
+
+Both are timed at several sizes, blocking and overlapped, and each size takes the faster
+one. A library can beat the ring, for example if the switches do the additions.
+
+- Vectors below `MIN_BYTES` and NCCL are not affected. A single host keeps the library's
+  call, except for Open MPI's non-blocking one, which is a tree.
+- A sweep over the library's collectives keeps the library's call.
+- Ranks that re-form after a failure cannot time the methods again, because the clock is
+  running. They take the ring, unless the library was faster by `SUBGROUP_MARGIN`.
+- MPI cannot add 16-bit numbers, so without NCCL a 16-bit all-reduce always consists of
+  messages. Each node's sum is rounded before it is sent, so the losses depend slightly
+  on the number of ranks per node.
+"""
 
 import os
 import re

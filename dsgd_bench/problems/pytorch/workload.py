@@ -48,6 +48,41 @@ class Workload:
         Maximum number of samples in a batch during evaluation.
     labels : array_like, optional
         Integer class of each training sample, for non-IID sharding.
+
+    Notes
+    -----
+    A trial differs from a plain training loop in these ways:
+
+    - The reported loss is that of a snapshot in evaluation mode, not the running loss
+      of the mini-batches. The report warns if it depends on `evaluation_batch`, usually
+      because padding is not masked.
+    - Ranks are weighted equally, as in ``DistributedDataParallel``. If the loss is a
+      mean over tokens, two ranks therefore differ from one rank with twice the batch.
+    - The random generators are seeded for every batch, so all algorithms see the same
+      augmentation and dropout.
+    - Only the algorithm may change the parameters. For a max-norm cap or a pruning
+      mask, use ``torch.nn.utils.parametrize``.
+    - An unused parameter has a zero gradient, so momentum and weight decay still apply
+      to it.
+    - Buffers are not averaged. Each evaluation estimates running statistics, such as
+      those of BatchNorm, anew from training samples.
+    - Buffers and Python attributes are not checkpointed, and simulated ranks share one
+      module. If training depends on such state, as with spectral norm, a resumed or
+      simulated trial differs from an uninterrupted MPI run.
+    - Training starts with ``module.train()``. To freeze a norm layer, override that
+      method.
+    - cuDNN is deterministic, and ``compute.precision`` selects TF32 or bfloat16
+      autocast. Your file can override both, at its top or in its function.
+    - ``torch.compile`` compiles in the untimed warm-up. A rare batch of another shape
+      compiles again in a timed step, and the report then warns. Pad the batches to one
+      shape, or pass ``dynamic=True``.
+    - An evaluation batch is tried before the training. If it does not fit in memory,
+      lower `evaluation_batch`. A later batch with longer samples can still fail.
+    - If the model or `collate` accepts only some batch sizes, as mixup does, balanced
+      all-reduce is omitted, and evaluations drop an incomplete last batch.
+    - ``allreduce-bucketed`` fills its buckets from the last parameter to the first, so
+      an unused parameter delays all later buckets. Reentrant activation checkpointing
+      disables the overlap.
     """
 
     model: Any
