@@ -38,7 +38,7 @@ nav:
       - The sweep: docs/results/sweep.md
       - The four papers: docs/results/papers.md
       - Speed: docs/results/results.md
-      - Checks of the sweep: results/programs/README.md
+      - Checks of the sweep and the predictions: results/programs/README.md
       - Data files: results/README.md
   - Further tools:
       - Predicting a long run: docs/how-to/standard.md
