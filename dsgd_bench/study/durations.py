@@ -174,9 +174,16 @@ def _count_steps(cost: plan.TrialCost, *, is_search: bool) -> float:
 
 
 def split_trial(
-    cost: plan.TrialCost, machine: Machine, *, is_search: bool = False
+    cost: plan.TrialCost,
+    machine: Machine,
+    *,
+    is_search: bool = False,
+    shares_ranks: bool = False,
 ) -> Duration:
-    """Return the duration on MPI of a trial whose cost is known, without probes."""
+    """Return the duration on MPI of a trial whose cost is known, without probes.
+
+    With `shares_ranks`, it needs no launch, although `cost.trial` would.
+    """
     trial = cost.trained
     if cost.is_omitted:
         return Duration()
@@ -193,7 +200,7 @@ def split_trial(
     computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
     training = min(max(training, computing / cores), trial.budget.seconds or math.inf)
 
-    setup = _estimate_setup(cost, machine)
+    setup = _estimate_setup(cost, machine, shares_ranks=shares_ranks)
     if trial.problem.kind == "torch":
         setup += WARM_UP_STEPS * training / max(cost.max_steps or 0.0, WARM_UP_STEPS)
 
@@ -219,11 +226,14 @@ def _count_cores(trial: Trial, machine: Machine) -> float:
     return trial.mpi_ranks
 
 
-def _estimate_setup(cost: plan.TrialCost, machine: Machine) -> float:
+def _estimate_setup(
+    cost: plan.TrialCost, machine: Machine, *, shares_ranks: bool = False
+) -> float:
     """Return the seconds in which a trial's ranks are launched and set up."""
     trial = cost.trial
     ranks_per_core = trial.mpi_ranks / _count_cores(trial, machine)
-    is_launched = not environment.is_rank() and identify_series(trial, machine) is None
+    shares_ranks |= identify_series(trial, machine) is not None
+    is_launched = not (shares_ranks or environment.is_rank())
     if environment.is_rank():  # it may be bound, and then sees only its own cores
         ranks_per_core = 1.0
     seconds = cost.setup_seconds - plan.TRIAL_OVERHEAD_SECONDS

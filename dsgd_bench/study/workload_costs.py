@@ -18,6 +18,7 @@ from dsgd_bench.study.durations import Duration
 from dsgd_bench.study.pilot import calibration, duration
 from dsgd_bench.study.pilot.runs import is_workload
 from dsgd_bench.study.pilot.setup import PilotSetup
+from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.trace.trials import TrialLocator
 
 ASSUMED_SECONDS = 0.1
@@ -132,10 +133,13 @@ class _Timing(NamedTuple):
         for cost in costs:
             spent = durations.split_probes(cost, self.machine)
             probes.append(_build_stage(cost.probes, spent, cost.trial.mpi_ranks))
+        runs = list_search_runs(costs)
+        # Their seeds tell this, and `estimate_costs` replaces them.
+        shares_ranks = all(identify_series(run, self.machine) for run in runs)
         return SweepCost(
             Stage(),
             add_stages(probes),
-            self.add_runs(self.estimate_costs(list_search_runs(costs))),
+            self.add_runs(self.estimate_costs(runs), shares_ranks=shares_ranks),
             self.add_runs(cost for cost in costs if not cost.is_omitted),
             self.add_runs(list_leaders(costs), NEW_SEEDS),
         )
@@ -151,10 +155,16 @@ class _Timing(NamedTuple):
             costs.append(plan.estimate_cost(timed, machine=self.machine))
         return plan.apply_probes(costs)
 
-    def add_runs(self, costs: Iterable[plan.TrialCost], repeats: int = 1) -> Stage:
+    def add_runs(
+        self,
+        costs: Iterable[plan.TrialCost],
+        repeats: int = 1,
+        *,
+        shares_ranks: bool = False,
+    ) -> Stage:
         stages = []
         for cost in costs:
-            spent = durations.split_trial(cost, self.machine)
+            spent = durations.split_trial(cost, self.machine, shares_ranks=shares_ranks)
             stages += [_build_stage(1, spent, cost.trial.mpi_ranks)] * repeats
         return add_stages(stages)
 

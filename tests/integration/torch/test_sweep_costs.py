@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.study import problem_cache, runner
+from dsgd_bench.study import durations, problem_cache, runner
 from dsgd_bench.study.pilot import calibration
 
 pytestmark = pytest.mark.slow
@@ -70,6 +70,13 @@ def test_confirming_repeats_two_trials_on_six_seeds(capsys):
     output = plan(line, capsys)  # it takes less than an hour
     assert "--confirm adds" in output
     assert "--contenders" not in output
+
+
+def test_the_runs_of_the_searches_are_charged_no_launch(monkeypatch, capsys):
+    monkeypatch.setattr(durations, "TORCH_IMPORT_SECONDS", 36_000.0)
+    line = f"{SWEEP} --contenders --gradient-time 4ms --set study.ranks=2"
+    hours = dict(re.findall(r"(searches|trials) ([\d.]+) \(", plan(line, capsys)))
+    assert float(hours["searches"]) < 10 < float(hours["trials"])
 
 
 @pytest.mark.parametrize("written", ["", WRITTEN])
