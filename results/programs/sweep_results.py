@@ -22,6 +22,7 @@ from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config.cells.conditions import LARGE_MESSAGES_NAME
 from dsgd_bench.report import read_report
+from dsgd_bench.spec.forms import DROP_STRAGGLERS
 
 TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 
@@ -29,6 +30,18 @@ SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
 
 CONTROL = name_kind("independent")
+
+ALGORITHM_NAMES = "all-reduce", "AD-PSGD", "DASGD", "SGP", "OD-SGD"
+"""The README's columns; each name is a part of the names of its rows in `TIMES`."""
+
+CONDITION_LABELS = {
+    "no slowdown": "no slowdown",
+    "one rank 2 times slower": "one rank 2 times slower",
+    "one rank 10 times slower": "one rank 10 times slower",
+    "random delays": "random delays",
+    "large messages, throttled": "large messages on slow links (2.5 Gbit/s)",
+}
+"""The README's label for each condition in `TIMES`."""
 
 Record = dict[str, object]
 
@@ -141,7 +154,45 @@ def sweep_durations() -> str:
     return markdown(("command", "duration", "of which training"), rows)
 
 
-TABLES = sweep_errors, sweep_durations
+def list_medians() -> dict[str, dict[tuple[str, str], float]]:
+    """Return the median seconds on the most MPI ranks, by condition, row and form."""
+    runs = [row for row in read_rows(TIMES) if row["command"] == "run"]
+    most = max(int(run["ranks"]) for run in runs)
+    times: dict[tuple[str, str, str], list[float]] = {}
+    for run in runs:
+        if int(run["ranks"]) == most:
+            key = run["condition"], run["row"], run["algorithm"]
+            times.setdefault(key, []).append(float(run["seconds"]))
+    medians: dict[str, dict[tuple[str, str], float]] = {}
+    for (condition, row, form), seconds in times.items():
+        medians.setdefault(condition, {})[row, form] = median(seconds)
+    return medians
+
+
+def format_best(medians: dict[tuple[str, str], float], name: str) -> str:
+    """Return the time of an algorithm's fastest form.
+
+    If that form was told the slow rank, the best time without that hint follows.
+    """
+    own = {form: seconds for (row, form), seconds in medians.items() if name in row}
+    best = min(own.values())
+    if best == inf:
+        return "not reached"
+    untold = min(own[form] for form in own if DROP_STRAGGLERS not in form)
+    return f"{best:.2f}" if best == untold else f"{best:.2f} ({untold:.2f})"
+
+
+def sweep_seconds() -> str:
+    """Return the measured time to target of each algorithm in each condition."""
+    medians = list_medians()
+    rows = []
+    for condition, label in CONDITION_LABELS.items():
+        cells = [format_best(medians[condition], name) for name in ALGORITHM_NAMES]
+        rows.append((label, *cells))
+    return markdown(("condition", *ALGORITHM_NAMES), rows)
+
+
+TABLES = sweep_errors, sweep_durations, sweep_seconds
 
 
 def main(folder: Path) -> None:

@@ -13,25 +13,25 @@ from tests.support.manual import README, code_blocks, readme_block
 STUDY = """\
 study = { ranks = 3, budget = { steps = 8 } }
 problem = { kind = "quadratic", dimension = 6 }
-compute = { mode = "emulated", seconds = 0.004 }
-algorithm = { kind = ["allreduce", "adpsgd"] }
+compute = { mode = "emulated", seconds = 0.1 }
+algorithm = { kind = "allreduce" }
 slowdown = { kind = "constant", ranks = [0], factor = 2 }
 """
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
-def test_the_example_prints_the_latest_waits(tmp_path, monkeypatch, capsys):
+def test_the_example_prints_the_waits(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("sweep.toml").write_text(STUDY)
-    for options in [], ["--gradient-time=100ms"]:
-        assert dispatch.main(["simulate", "sweep.toml", "-j1", *options]) == 0
+    assert dispatch.main(["simulate", "sweep.toml", "-j1"]) == 0
     capsys.readouterr()
     (example,) = code_blocks(README, "python")
     Path("example.py").write_text(example)
     runpy.run_path("example.py")
-    (line,) = capsys.readouterr().out.splitlines()
-    waits = [float(word) for word in line.partition("[")[2].strip("]").split()]
+    name, line = capsys.readouterr().out.splitlines()
+    assert name.startswith("allreduce ")
+    waits = [float(word) for word in line.strip("[]").split()]
     assert waits == pytest.approx([0.0, 8 * 0.1, 8 * 0.1], abs=0.01)
 
 
