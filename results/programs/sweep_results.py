@@ -36,12 +36,11 @@ ALGORITHM_NAMES = "all-reduce", "AD-PSGD", "DASGD", "SGP", "OD-SGD"
 
 CONDITION_LABELS = {
     "no slowdown": "no slowdown",
-    "one rank 2 times slower": "one rank 2 times slower",
     "one rank 10 times slower": "one rank 10 times slower",
     "random delays": "random delays",
-    "large messages, throttled": "large messages on slow links (2.5 Gbit/s)",
+    "large messages, throttled": "large messages at 2.5 Gbit/s",
 }
-"""The README's label for each condition in `TIMES`."""
+"""The README's label for each condition that it shows, by its name in `TIMES`."""
 
 Record = dict[str, object]
 
