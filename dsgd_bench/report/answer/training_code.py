@@ -114,6 +114,7 @@ def _list_built_in_options(spec: OptimizerSpec) -> dict[str, Any]:
         options["betas"] = spec.beta1, spec.beta2
     if spec.epsilon != default.epsilon:
         options["eps"] = spec.epsilon
+    options["fused"] = True  # as the trials' kernel is; PyTorch's default is far slower
     return options
 
 

@@ -61,7 +61,7 @@ def test_a_winning_rival_gets_its_call_and_all_reduce_follows():
     code, (other,) = print_code(form, ALL_REDUCE, changes=changes)
     call = " ".join(code.split())
     assert 'optimizer, "osgp", communication_dtype="bfloat16", max_grad_norm=2)' in call
-    assert "AdamW(model.parameters(), lr=0.01, weight_decay=0.0)" in call
+    assert "AdamW(model.parameters(), lr=0.01, weight_decay=0.0, fused=True)" in call
     assert "every 2 batches of 5, with loss / 2" in call
     assert "/ (1 + 0.1 * t)" in call
     assert "DistributedDataParallel(model)" in other
@@ -72,8 +72,8 @@ def test_gossip_gets_the_rate_and_decay_that_its_workers_applied():
     """Each of 4 workers has its own AdamW, so the rate doubles and the decay halves."""
     changes = {"optimizer.scaling": "auto", "optimizer.weight_decay": 0.1}
     code, (other,) = print_code({"kind": "sgp"}, ALL_REDUCE, changes=changes)
-    assert "lr=0.02, weight_decay=0.05)" in " ".join(code.split())
-    assert "lr=0.01, weight_decay=0.1)" in " ".join(other.split())
+    assert "lr=0.02, weight_decay=0.05," in " ".join(code.split())
+    assert "lr=0.01, weight_decay=0.1," in " ".join(other.split())
 
 
 @pytest.mark.parametrize("width", [{}, {"communication_dtype": "bfloat16"}])
