@@ -88,6 +88,7 @@ def apply_overrides(
             replaced_settings.without_algorithm_kind(override) if selected else override
         )
 
+    written = tables
     merged = sweep.override(sweep.override(tables, implied), changes, convert)
     tables = alternatives.with_own_delays(merged, tables, overrides)
 
@@ -101,6 +102,7 @@ def apply_overrides(
     tables = conditions.select_by_overrides(tables, overrides)
     tables = reused_searches.select_by_overrides(tables, overrides, path.parent)
     _warn_of_shadowed_overrides(tables, overrides)
+    tables = replaced_settings.with_workload_defaults(tables, written, overrides)
     return replaced_settings.without_replaced_problem(tables, overrides)
 
 

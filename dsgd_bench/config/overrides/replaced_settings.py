@@ -13,6 +13,7 @@ from dsgd_bench.config import study_keys
 from dsgd_bench.config.standard import benchmark_forms
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.problems import PROBLEMS
+from dsgd_bench.spec.schema import REQUIRED
 from dsgd_bench.spec.trial import TARGET_KEYS
 
 GENERATED_DATA_KEYS = {"samples", "features", "classes"}
@@ -125,6 +126,25 @@ def without_replaced_problem(tables: Table, overrides: Table) -> Table:
     # Misspelled keys stay in the table, so that they are reported as errors.
     unused &= study_keys.section_keys("problem", PROBLEMS).keys()
     kept = {key: value for key, value in problem.items() if key not in unused}
+    return tables | {"problem": kept}
+
+
+def with_workload_defaults(tables: Table, written: Table, overrides: Table) -> Table:
+    """Return overridden `tables` in which a new workload keeps its own defaults.
+
+    Its arguments may have the names of settings of the built-in problem in the
+    `written` tables, such as ``hidden`` and ``data``.
+    """
+    problem, replaced = _section(tables, "problem"), _section(written, "problem")
+    changed, kind = _section(overrides, "problem"), replaced.get("kind")
+    is_builtin = kind in list(PROBLEMS) and (kind != "torch" or "module" in replaced)
+    if not (problem.get("kind") == "torch" and changed.get("workload") and is_builtin):
+        return tables
+    settings = study_keys.kind_settings("problem", str(kind))
+    arguments = study_keys.kind_settings("problem", "torch", problem)
+    optional = {name for name, key in arguments.items() if key[1] is not REQUIRED}
+    inherited = (optional & settings.keys()) - changed.keys()
+    kept = {key: value for key, value in problem.items() if key not in inherited}
     return tables | {"problem": kept}
 
 

@@ -150,6 +150,10 @@ def make(samples: int = 64, hidden: tuple[int, ...] = (), file="", sign=1, seed=
     )
 
 
+def namesakes(hidden=7, data="mine"):
+    return make()
+
+
 def triple():
     return nn.Linear(3, 1), Line(64), mse_loss
 
@@ -267,6 +271,19 @@ def test_arguments_are_swept_validated_and_identify_trials(source, tmp_path):
         data.write_text(content)
         ids.add(trial_id(trials(source, "make", file=str(data))[0]))
     assert len(ids) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("study", ["sweep", "sweep-large"])
+def test_the_replaced_problem_overrides_no_default_of_a_workload(source, study):
+    def read_arguments(**given):
+        given |= {"kind": "torch", "workload": f"{source}:namesakes"}
+        changes = {f"problem.{key}": value for key, value in given.items()}
+        settings = config.read_study(study, changes).trials[0].problem.settings
+        return settings["hidden"], settings["data"]
+
+    assert read_arguments() == (7, "mine")
+    assert read_arguments(hidden=9) == (9, "mine")
 
 
 def test_a_module_takes_arguments_and_may_return_an_object_with_logits(source):
