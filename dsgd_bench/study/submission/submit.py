@@ -592,20 +592,6 @@ def _write_job_files(
     for destination, path in copies.items():
         files.write_bytes(destination, files.read_bytes(path))
 
-    plugins = {
-        Path(source.place): source.text
-        for trial in submission.study.trials
-        for source in trial.sources.values()
-    }
-    # A study may name a plug-in relative to the study file or to the working directory,
-    # so it is copied to both paths. Files outside both are named by absolute path.
-    for path, code in plugins.items():
-        for base in (submission.study.path.resolve().parent, Path.cwd()):
-            if path.is_relative_to(base):
-                destination = study.parent / path.relative_to(base)
-                destination.parent.mkdir(parents=True, exist_ok=True)
-                files.write_text(destination, code)
-
     if group.pilot:
         files.write_text(folder / pilot_job.REQUEST_FILE, f"{group.pilot.request}\n")
     listed = () if group.pilot else group.trials

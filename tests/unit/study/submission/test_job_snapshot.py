@@ -45,7 +45,7 @@ def test_job_keeps_a_copy_of_the_plugin_code(submit_folder, slurm_control):
     assert dispatch.main(command) == 0
     code.write_text("changed")
     (folder,) = (submit_folder / "results" / "study" / "jobs").glob("*-ranks")
-    trials = read_study(folder / "study.toml").trials
+    trials = job_snapshot.read(folder / "study.toml", folder / "trials.txt").trials
     listed = records.read_trial_list(folder / "trials.txt")
     assert set(listed) == {trial_id(trial) for trial in trials}
     # code outside the study's folder
@@ -60,7 +60,7 @@ def test_job_keeps_a_copy_of_the_plugin_code(submit_folder, slurm_control):
 
 
 @pytest.mark.slow
-def test_all_jobs_share_one_copy_of_a_module(submit_folder, slurm_control):
+def test_all_jobs_share_one_copy_of_each_file(submit_folder, slurm_control):
     module = "MARK = 'the text of the module'\n"
     (submit_folder / "shared.py").write_text(module)
     for name in ("a", "b"):
@@ -69,6 +69,7 @@ def test_all_jobs_share_one_copy_of_a_module(submit_folder, slurm_control):
     run_submit("--set", 'algorithm.kind=["a.py:a", "b.py:b"]')
     stored = [x for x in (submit_folder / "results").rglob("*") if x.is_file()]
     (copy,) = [path for path in stored if "of the module" in path.read_text()]
+    assert sum("def a(" in path.read_text() for path in stored) == 1
     folder = submit_folder / "results/study/jobs/0002-4-ranks"
     for trial in job_snapshot.read_trials(folder):
         (source,) = trial.sources.values()
