@@ -80,7 +80,8 @@ def print_status(status: StatusSummary) -> None:
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
         table.add_row(str(count), state, status.explanation(state))
-    console.print(table)
+    if status.counts or not status.jobs:  # a pilot's job has no trials
+        console.print(table)
     lines = [f"missing {trials}" for trials in status.missing]
     lines += (_format_epoch(*status.trials[n], e) for n, e in status.epochs.items())
     for line in (*lines, *status.access_errors.values()):

@@ -163,6 +163,15 @@ def test_the_preview_has_the_pilots_job_and_its_limit(slurm, capsys):
     assert not slurm.results.exists()
 
 
+def test_report_and_status_name_the_waiting_pilot(slurm, capsys):
+    slurm.submit()
+    capsys.readouterr()
+    assert dispatch.main(["report", str(slurm.results)]) == 2
+    assert "its pilot has not finished" in capsys.readouterr().err
+    assert dispatch.main(["status", str(slurm.results)]) == 0
+    assert capsys.readouterr().out.split()[0] != "trials"  # no empty table
+
+
 def test_only_the_first_job_has_the_dependency(slurm):
     Path("machine.toml").write_text(f'{MACHINE}options = ["--dependency=afterok:7"]')
     slurm.submit()
