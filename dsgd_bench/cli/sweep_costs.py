@@ -27,6 +27,9 @@ EMULATION_OPTIONS = ("--gradient-time", "--set=compute.seconds", "--set=compute.
 UNUSED_OPTIONS = ("--tune", "--probe-forms", "--verbose")
 """Options without a value that the advised command rejects or does not need."""
 
+VALUE_OPTIONS = ("--nodes", "--ranks", "--gradient-time", "--set")
+"""Options with a value that the advised command may replace."""
+
 MEASURED, ON_GPUS = "compute.mode=measured", "compute.device=cuda"
 
 
@@ -168,7 +171,9 @@ def _advise(
         return []
     options, changes = ["--contenders"], ["forms.contenders=true"]
     replaced: list[str] = []
-    if len({trial.mpi_ranks for trial in study.trials}) > 1:
+    # Unlike plan, submit has no --ranks.
+    has_selection = machine.batch and getattr(arguments, "ranks", None)
+    if has_selection or len({trial.mpi_ranks for trial in study.trials}) > 1:
         largest = max(study.trials, key=lambda trial: trial.mpi_ranks)
         replaced += SIZE_OPTIONS
         if "nodes" in study.tables["study"]:
@@ -206,11 +211,20 @@ def _format_command(
         command = "submit" if machine.batch else "run"
     kept = []
     while words:
-        word = words.pop(0)
-        has_value = word in ("--nodes", "--ranks", "--gradient-time", "--set")
-        option = [word, words.pop(0)] if has_value else [word]
+        word = _expand_abbreviation(words.pop(0))
+        option = [word, words.pop(0)] if word in VALUE_OPTIONS else [word]
         text = "=".join(option).replace(" ", "")
         is_replaced = any(text.startswith(f"{name}=") for name in replaced)
         if not (is_replaced or word in UNUSED_OPTIONS):
             kept += option
     return shlex.join(["dsgd-bench", command, *kept, *options])
+
+
+def _expand_abbreviation(word: str) -> str:
+    """Return a word with the full name of an option that the advice may remove."""
+    flag, equals, value = word.partition("=")
+    if flag.startswith("--") and flag != "--":
+        for name in (*VALUE_OPTIONS, *UNUSED_OPTIONS):
+            if name.startswith(flag):
+                return name + equals + value
+    return word
