@@ -127,28 +127,38 @@ def check_failed_searches(collected: CollectedTrials) -> Iterator[str]:
 
 def check_multiplied_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn if a rival got a multiple of a written rate, and all-reduce did not."""
-    favored: list[tuple[float, ConfigSummary]] = []
+    favored: list[tuple[float, float, ConfigSummary]] = []
     for members in split_by_condition(configs).values():
         baselines = [config.trial for config in members if config.trial.is_all_reduce]
         for config in members:
             factor = _find_rate_factor(config.trial)
             if not (baselines and config.can_win and factor > 1):
                 continue
-            rate = factor * config.trial.factors["optimizer.lr"]
-            highest = max(trial.factors["optimizer.lr"] for trial in baselines)
-            if rate > MIN_RATE_RATIO * highest:
-                favored.append((rate, config))
+            ratio = _compare_applied_rates(config.trial, baselines)
+            if ratio > MIN_RATE_RATIO:
+                rate = factor * config.trial.factors["optimizer.lr"]
+                favored.append((rate, ratio, config))
     if not favored:
         return
-    rate, config = max(favored, key=lambda pair: pair[0])
+    rate, ratio, config = max(favored, key=lambda entry: entry[:2])
     trial = config.trial
-    written = trial.factors["optimizer.lr"]
+    # Without "auto", an algorithm's own rate shrinks faster below the reference ranks.
     yield (
-        f"On {trial.ranks} ranks, {config.name} got {rate / written:.3g} times the"
-        f" written learning rate {written:g}, which may explain a lead:"
-        " to give all-reduce that rate, repeat the command without --algorithms, with"
-        f" --set algorithm.kind={BASELINE} --set algorithm.optimizer.lr={rate:.3g}"
+        f"On {trial.ranks} ranks, the written learning rate"
+        f" {trial.factors['optimizer.lr']:g} gave {config.name} {ratio:.3g} times the"
+        " rate of all-reduce, which may explain a lead: to give all-reduce that rate,"
+        " repeat the command without --algorithms, with"
+        f" --set algorithm.kind={BASELINE} --set algorithm.optimizer.scaling=auto"
+        f" --set algorithm.optimizer.lr={rate:.3g}"
     )
+
+
+def _compare_applied_rates(rival: TrialInfo, baselines: Sequence[TrialInfo]) -> float:
+    """Return a rival's rate over all-reduce's, if possible at the same accumulation."""
+    alike = [trial for trial in baselines if trial.accumulation == rival.accumulation]
+    rates = [x.training.optimizer.lr for x in alike or baselines if x.training]
+    highest = max(rates, default=0.0)
+    return rival.training.optimizer.lr / highest if rival.training and highest else 1.0
 
 
 def _find_rate_factor(trial: TrialInfo) -> float:

@@ -133,3 +133,20 @@ def test_a_multiplied_rate_gets_a_challenge(optimizer, own_rate, challenge):
     configs = compare_configs(group_runs(list_runs(study)))
     lines = list(pilot.check_multiplied_rate(configs))
     assert [x.endswith(challenge) for x in lines] == ([True] if challenge else [])
+
+
+@pytest.mark.parametrize("ranks", [2, 4, 8, 16])
+def test_the_challenge_gives_all_reduce_the_rivals_applied_rate(ranks):
+    tables = STUDY | {"optimizer": {"kind": "adamw", "lr": 0.01}}
+    sizes = [f"study.ranks={ranks}", "study.reference_ranks=8"]
+    runs = list_runs(read_study(tables, sizes))
+    (rival,) = (run for run in runs if not run.trial.is_all_reduce)
+    (line,) = pilot.check_multiplied_rate(compare_configs(group_runs(runs)))
+    assert f"SGP {ranks**0.5:.3g} times the rate of all-reduce" in line
+
+    challenge = line.split(" --set ")[1:]
+    (challenger,) = list_runs(read_study(tables, [*sizes, *challenge]))
+    applied = [run.trial.training.optimizer.lr for run in (challenger, rival)]
+    assert applied[0] == pytest.approx(applied[1], rel=0.01)
+    configs = compare_configs(group_runs([challenger, rival]))
+    assert not list(pilot.check_multiplied_rate(configs))
