@@ -13,13 +13,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import (
-    durations,
-    plan,
-    process_count,
-    requested_gpus,
-    workload_costs,
-)
+from dsgd_bench.study import plan, process_count, requested_gpus, workload_costs
 from dsgd_bench.study.pilot import calibration, duration
 from dsgd_bench.study.pilot.runs import is_workload, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
@@ -71,8 +65,8 @@ def announce(
         printing.print_stderr(f"{PREVIEW_NOTE}, in about {format_roughly(pilot)}")
     elif pilot and total and total > pilot:
         printing.print_stderr(
-            f"A pilot of about {format_roughly(pilot)} comes first; with the trials, "
-            f"about {format_roughly(total)}."
+            f"A pilot of about {format_roughly(pilot)} comes first; the whole command "
+            f"takes about {format_roughly(total)}."
         )
     _announce_runs(study, setup, pilot, is_preview=is_preview)
     if _has_summary(study, setup):
@@ -126,7 +120,7 @@ def _estimate_pilot(study: Study, setup: PilotSetup) -> float | None:
 def _add_trials(
     pilot: float | None, study: Study, arguments: argparse.Namespace, setup: PilotSetup
 ) -> float | None:
-    """Add the trials that the command itself runs, at their likely budgets."""
+    """Add the runs that the command itself makes, at their likely budgets."""
     if pilot is None or arguments.nodes_of == "machine":
         return pilot
     if _has_summary(study, setup):
@@ -144,7 +138,8 @@ def _add_trials(
         study = throttle.with_throttle(study, machine, arguments.rank_nodes)
         if ranks := getattr(arguments, "ranks", None):
             study = select_ranks(study, ranks)
-    trials = _sum_if_known(durations.estimate_trials(study.trials, machine))
+    confirms = getattr(arguments, "confirm", False)
+    trials = workload_costs.estimate_timed_runs(study, machine, confirms=confirms)
     return pilot + (trials or 0) / processes
 
 

@@ -106,6 +106,36 @@ def estimate(
     return timing.estimate_stages(_list_unsettled(study, setup))._replace(pilot=pilot)
 
 
+def estimate_timed_runs(
+    study: Study, machine: Machine, *, confirms: bool
+) -> float | None:
+    """Return the seconds of a study's trials, probes, searches and confirmation.
+
+    Unlike `estimate_job`, this times the gradients here, and so suits a simulation. The
+    seconds are None if that is impossible.
+    """
+    trials = [trial for trial in study.trials if trial.trains]
+    further: list[Trial] = []
+    if confirms or any(trial.contends for trial in trials):
+        costs = _estimate_predicted_costs(trials, machine)
+        further += list_search_runs(costs)
+        for cost in list_leaders(costs) if confirms else ():
+            further += [structs.replace(cost.trained, choice=None)] * NEW_SEEDS
+    # Another seed would build the workload again, and cost the same.
+    further = [structs.replace(x, seed=trials[0].seed, repeat=0) for x in further]
+    estimates = durations.estimate_trials(trials, machine)
+    estimates += durations.estimate_trials(further, machine)
+    return None if None in estimates else sum(filter(None, estimates))
+
+
+def _estimate_predicted_costs(
+    trials: Sequence[Trial], machine: Machine
+) -> list[plan.TrialCost]:
+    firsts = [trial for trial in trials if not trial.repeat]
+    firsts.sort(key=lambda trial: repr(trial.problem))
+    return plan.apply_probes([plan.estimate_cost(x, machine=machine) for x in firsts])
+
+
 def estimate_job(
     study: Study, trials: Sequence[Trial], machine: Machine, *, confirms: bool
 ) -> float | None:

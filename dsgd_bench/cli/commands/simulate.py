@@ -27,6 +27,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET, PRESETS
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ def execute(arguments: argparse.Namespace) -> int:
     costs = plan.estimate_costs(study)  # also rejects invalid trials
     if arguments.dry_run:
         print_plan(study)
-        _print_duration(study)
+        _print_duration(study, confirms=arguments.confirm)
         return 0
     processes = arguments.j or process_count.choose_processes(costs)
     plan.check_memory(costs, processes)
@@ -161,13 +162,13 @@ def execute(arguments: argparse.Namespace) -> int:
     )
 
 
-def _print_duration(study: "Study") -> None:
+def _print_duration(study: "Study", *, confirms: bool) -> None:
     """Print the CPU time that simulating a study's training would take, if known."""
-    from dsgd_bench.study import durations
+    from dsgd_bench.study import workload_costs
 
-    estimates = durations.estimate_trials([t for t in study.trials if t.trains])
-    if estimates and None not in estimates:
-        total = format_roughly(sum(filter(None, estimates)))
+    seconds = workload_costs.estimate_timed_runs(study, Machine(), confirms=confirms)
+    if seconds:
+        total = format_roughly(seconds)
         printing.print_stderr(f"these trials need about {total} of CPU time")
 
 
