@@ -222,6 +222,8 @@ class BarProgress:
 
     def _show(self, countdown: Countdown) -> None:
         self._bar.update(self._task, completed=countdown.done, total=countdown.total)
+        if not countdown.left:  # the next round may take a while to prepare
+            self._bar.update(self._task, description="")
         if countdown.is_timed:
             self._bar.update(self._task, left=countdown.seconds_left)
 

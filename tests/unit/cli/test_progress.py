@@ -29,6 +29,19 @@ def test_bar_shows_evaluation_progress() -> None:
     assert task.completed == 0
 
 
+def test_bar_names_no_trial_between_rounds(monkeypatch):
+    monkeypatch.setattr(durations, "estimate_trials", lambda *_: [1.0])
+    progress, countdown = Progress(), Countdown()
+    countdown.expect([TRIAL])
+    bar = BarProgress(progress, trials=None)
+    bar.expecting(countdown)
+    bar.starting(TRIAL, 1, 1)
+    countdown.complete(TRIAL, has_finished=True)
+    bar.ended(TRIAL, "finished")
+    (task,) = progress.tasks
+    assert (task.completed, task.description) == (1, "")
+
+
 @pytest.mark.parametrize(("seconds", "more"), [(0.01, ""), (7.04, " (7.0 s)")])
 def test_omits_the_duration_of_a_trial_run_by_another_process(
     monkeypatch, capsys, seconds, more
