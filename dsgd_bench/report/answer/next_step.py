@@ -61,6 +61,8 @@ def _advise_on_evidence(
     shown = select_columns(columns)
     if any(map(_needs_searched_rates, shown)):
         return CONTENDERS_ADVICE
+    if any(map(_has_written_rate, shown)):
+        return f"{CONTENDERS_ADVICE}, and without the written learning rate or momentum"
     repeats = _advise_on_significance(shown)
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
     # The option --contenders has its own searches, and rejects --tune.
@@ -75,6 +77,15 @@ def _needs_searched_rates(column: Column) -> bool:
     result = column.verdict.result
     is_withheld = result.is_provisional and result.outcome is Outcome.NO_WINNER
     return is_withheld and result.rival is not None and result.rival.has_pilot_rate
+
+
+def _has_written_rate(column: Column) -> bool:
+    """Return whether a written rate keeps a workload's sweep from searching one."""
+    result = column.verdict.result
+    if not (result.is_provisional and result.rival) or result.rival.has_searched_rate:
+        return False
+    trial = result.rival.trial
+    return "protocol" in trial.factors and trial.origins.get("rate") == "written"
 
 
 def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:
@@ -130,6 +141,9 @@ def _advise_on_significance(columns: Sequence[Column]) -> str:
         )
     repeats = max(result.repeats for result in results)
     has_baseline = any(result.is_over_all_reduce for result in results)
-    if not repeats or (has_baseline and "protocol" in columns[0].trial.factors):
+    rows = [row.trial for column in columns for row in column.verdict.rows]
+    has_contenders = any(trial.choice and trial.choice.role for trial in rows)
+    is_whole_sweep = "protocol" in columns[0].trial.factors and not has_contenders
+    if not repeats or (has_baseline and is_whole_sweep):
         return ""  # repeats of a whole sweep cost far more than they can decide
     return f"To test for significance, run again with --set=study.repeats={repeats}"

@@ -198,6 +198,7 @@ def list_remarks(verdict: Verdict) -> list[str]:
         remarks.append(f"The lead is {verdict.closeness.value}.")
     remarks.append(_name_close_rivals(result))
     remarks.append(_describe_told(verdict))
+    remarks.append(_explain_unresolved_lead(result))
     remarks.append(_describe_certainty(result))
     return [remark for remark in remarks if remark]
 
@@ -232,6 +233,15 @@ def _describe_told(verdict: Verdict) -> str:
     else:
         otherwise = "if not, it is a draw"
     return f"All-reduce was told the slow {noun}; {otherwise}."
+
+
+def _explain_unresolved_lead(result: Result) -> str:
+    """Return why new seeds decide nothing, although their interval excludes 1."""
+    low, high = result.interval or (0.0, inf)
+    is_open = result.outcome is Outcome.AHEAD and result.basis is Basis.NEW_SEEDS
+    if not is_open or low <= 1 <= high:
+        return ""
+    return "On one seed, the lead was within the resolution of the times."
 
 
 def _describe_certainty(result: Result) -> str:

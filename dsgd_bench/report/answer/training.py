@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
 from dsgd_bench.io.phrases import pluralize
@@ -43,18 +44,20 @@ def describe_settings(config: ConfigSummary) -> str:
 def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
     """Return the code for the headline's leader, and that for all other compared rows.
 
-    Both are empty unless the study trains a workload.
+    Both are empty unless the study trains a workload. An unreliable result has no
+    leader, so all its code is in the second list.
     """
     columns = [x for x in shown if x.trial.factors.get("problem.workload")]
     if not columns:
         return [], []
     headline = choose_headline(columns)
+    is_reliable = headline.verdict.result.outcome is not Outcome.UNRELIABLE
     brief: list[Note] = []
     further: list[Note] = []
     for column in columns:
         for index, config in enumerate(_list_compared(column)):
             if lines := _format_row(config, column):
-                is_brief = column is headline and index == 0
+                is_brief = is_reliable and column is headline and index == 0
                 note = Note(LABEL, "\n".join(lines), is_code=True)
                 (brief if is_brief else further).append(note)
     if brief and further:

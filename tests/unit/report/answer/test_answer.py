@@ -21,6 +21,7 @@ from dsgd_bench.report.tables.numbers import TIMES
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs import report_pages
+from tests.support.runs.known_runs import change
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs, store_confirmation, with_seeds
 
@@ -234,6 +235,30 @@ def test_a_lead_that_the_new_seeds_take_away_is_named(seconds, holds):
     stored = store_confirmation("sgp", "allreduce")
     text = note(answer(*pair, make_runs("dasgd", 5.0), stored=stored), "Seeds")
     assert ("The new seeds did not confirm the speedup of SGP." in text) != holds
+
+
+@pytest.mark.parametrize("faster", ["sgp", "allreduce"])
+@pytest.mark.parametrize("resolution", [0.01, 0.1])
+def test_an_open_lead_whose_interval_excludes_1_has_its_reason(faster, resolution):
+    times = {"sgp": [2.0] * 7, "allreduce": [2.0] * 7, faster: [*[1.0] * 6, 1.95]}
+    pair = (make_runs(x, *times[x], spacing=resolution) for x in times)
+    text = result_of(answer(*pair, stored=store_confirmation("sgp", "allreduce")))
+    assert "(1.03 to 2.00)" in text
+    assert ("within the resolution" in text) == (resolution > 0.05)
+    assert ("This is significant" in text) == (resolution < 0.05)
+
+
+@pytest.mark.parametrize("role", ["", "candidate"])
+def test_only_contenders_get_the_command_for_more_repeats(role):
+    choice = next(x.choice for x in read_study("sweep").trials if x.choice)
+    choice = structs.replace(choice, role=role)
+    pair = make_runs("sgp", *[1.0] * 6, 3.0), make_runs("allreduce", *[2.0] * 7)
+    rows = [
+        change(on_nodes(4, runs, protocol=2), "trial", choice=choice) for runs in pair
+    ]
+    overview = answer(*rows, stored=store_confirmation("sgp", "allreduce"))
+    assert "run 15 repeats" in result_of(overview)
+    assert note(overview, "Next").endswith("--set=study.repeats=15") == bool(role)
 
 
 def test_the_table_has_only_the_seeds_that_all_rows_share():

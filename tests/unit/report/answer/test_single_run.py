@@ -7,8 +7,9 @@ import pytest
 from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.spec.trial import FormChoice, FormOption
 from tests.support.runs import synthetic, tuned_runs
+from tests.support.runs.known_runs import change
 from tests.support.runs.report_verdicts import make_runs, single_verdict
-from tests.unit.report.answer.test_answer import answer, on_nodes, result_of
+from tests.unit.report.answer.test_answer import answer, note, on_nodes, result_of
 
 WORKLOAD = {"problem.kind": "torch", "problem.workload": "make@28c91914"}
 
@@ -81,3 +82,13 @@ def test_a_contenders_search_counts_unless_it_failed(failure, outcome):
     (run,), baseline = make_pair(2.0)
     searched = replace(run, trial=replace(run.trial, choice=choice))
     assert single_verdict([searched], baseline).result.outcome == outcome
+
+
+@pytest.mark.parametrize("origin", ["pilot", "written"])
+def test_a_sweep_is_led_to_contenders_and_not_to_tuning(origin):
+    rows = [on_nodes(4, runs, protocol=2) for runs in make_pair(2.0)]
+    rows = [change(runs, "trial", origins={"rate": origin}) for runs in rows]
+    advice = note(answer(*rows), "Next")
+    assert "--contenders --confirm" in advice
+    assert "--tune" not in advice  # which rejects --contenders
+    assert ("without the written" in advice) == (origin == "written")

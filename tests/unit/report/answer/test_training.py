@@ -12,7 +12,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.report.answer import training
 from dsgd_bench.report.answer.grid import list_columns
-from tests.support.runs.known_runs import change
+from tests.support.runs.known_runs import change, disturb
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 
 TABLES = {
@@ -141,6 +141,13 @@ def test_the_schedule_counts_steps(schedule, multipliers):
     exec(code, names)
     found = {step: names["schedule"](step) for step in multipliers}
     assert found == pytest.approx(multipliers)
+
+
+def test_an_unreliable_result_has_its_code_only_in_the_details():
+    rows = make_row(SGP, 1.0, {}), disturb(make_row(ALL_REDUCE, 2.0, {}), 0.9)
+    brief, further = training.list_notes(list_columns([single_verdict(*rows)]))
+    assert not brief
+    assert len(further) == 2
 
 
 def test_only_a_workload_gets_code():
