@@ -406,11 +406,11 @@ def _describe_evaluation(cost: plan.TrialCost, points: int) -> str:
     if cost.held is None:
         return f"{curve}, in closed form"
     if extent.sample and cost.trial.problem.settings.get("workload"):
-        return (
-            f"{curve}, on {min(extent.sample, cost.samples):,} of {cost.samples:,}"
-            f" training samples and {min(extent.sample, cost.held):,} of {cost.held:,}"
-            " validation samples; set measure.sample = 0 for exact losses"
-        )
+        used = f"{min(extent.sample, cost.samples):,} of {cost.samples:,} training"
+        if cost.held:
+            held = min(extent.sample, cost.held)
+            used += f" samples and {held:,} of {cost.held:,} validation"
+        return f"{curve}, on {used} samples; set measure.sample = 0 for exact losses"
     if not extent.sample:
         return (
             f"{curve}, on all {cost.samples:,} training samples and {cost.held:,}"

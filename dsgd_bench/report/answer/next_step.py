@@ -61,13 +61,14 @@ def _advise_on_evidence(
     shown = select_columns(columns)
     if any(map(_needs_searched_rates, shown)):
         return CONTENDERS_ADVICE
-    if any(map(_has_written_rate, shown)):
-        return f"{CONTENDERS_ADVICE}, and without the written learning rate or momentum"
     repeats = _advise_on_significance(shown)
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
     # The option --contenders has its own searches, and rejects --tune.
     can_tune = not any(row.trial.choice and row.trial.choice.role for row in untuned)
     if headline.trial.target and untuned and can_tune and not is_confirmed_first:
+        factors = headline.trial.factors
+        if "protocol" in factors and factors.get("problem.workload"):
+            return _advise_on_contenders(untuned)
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
 
@@ -79,13 +80,10 @@ def _needs_searched_rates(column: Column) -> bool:
     return is_withheld and result.rival is not None and result.rival.has_pilot_rate
 
 
-def _has_written_rate(column: Column) -> bool:
-    """Return whether a written rate keeps a workload's sweep from searching one."""
-    result = column.verdict.result
-    if not (result.is_provisional and result.rival) or result.rival.has_searched_rate:
-        return False
-    trial = result.rival.trial
-    return "protocol" in trial.factors and trial.origins.get("rate") == "written"
+def _advise_on_contenders(untuned: Sequence[ConfigSummary]) -> str:
+    if any(row.trial.origins.get("rate") == "written" for row in untuned):
+        return f"{CONTENDERS_ADVICE}, and without the written learning rate or momentum"
+    return CONTENDERS_ADVICE
 
 
 def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:

@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.spec.trial import FormChoice, FormOption
 from tests.support.runs import synthetic, tuned_runs
-from tests.support.runs.known_runs import change
+from tests.support.runs.known_runs import change, disturb
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 from tests.unit.report.answer.test_answer import answer, note, on_nodes, result_of
 
@@ -85,8 +85,9 @@ def test_a_contenders_search_counts_unless_it_failed(failure, outcome):
 
 
 @pytest.mark.parametrize("origin", ["pilot", "written"])
-def test_a_sweep_is_led_to_contenders_and_not_to_tuning(origin):
-    rows = [on_nodes(4, runs, protocol=2) for runs in make_pair(2.0)]
+@pytest.mark.parametrize("lost", [0.0, 0.9])
+def test_a_sweep_is_led_to_contenders_and_not_to_tuning(origin, lost):
+    rows = [disturb(on_nodes(4, runs, protocol=2), lost) for runs in make_pair(2.0)]
     rows = [change(runs, "trial", origins={"rate": origin}) for runs in rows]
     advice = note(answer(*rows), "Next")
     assert "--contenders --confirm" in advice
