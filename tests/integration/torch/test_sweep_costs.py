@@ -58,6 +58,16 @@ def test_the_advised_command_uses_the_gpus_and_has_its_cost(emulation, capsys):
     assert "dsgd-bench submit" not in output
 
 
+@pytest.mark.parametrize(
+    "options",
+    ["--nod 1,2 --grad 2s --verb", "--nodes 1,2 --ranks 8 --gradient-time 5s"],
+)
+def test_the_advice_drops_abbreviations_and_options_of_plan(options, capsys):
+    output = plan(f"{SWEEP} --machine slurm-gpu {options}", capsys)
+    advised = f"{SWEEP} --machine slurm-gpu --contenders --nodes 2"
+    assert f"dsgd-bench submit {advised}\n" in output
+
+
 def test_confirming_repeats_two_trials_on_six_seeds(capsys):
     line = f"{SWEEP} {WRITTEN} --gradient-time 0.9s --set study.ranks=2"
     output = plan(f"{line} --confirm", capsys)
