@@ -5,7 +5,6 @@ import runpy
 
 import pytest
 
-from dsgd_bench.analysis.decision.result import Outcome
 from tests.support.manual import ROOT
 
 
@@ -15,6 +14,5 @@ def test_the_example_prints_the_result_of_each_condition(tmp_path, monkeypatch, 
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(ROOT / "examples/sweep.py"), run_name="__main__")
     answer = capsys.readouterr().out
-    outcomes = "|".join(Outcome)
     for condition in "no slowdown", "one rank 4. slower", "random delays":
-        assert re.search(rf"(?m)^{condition}  .*({outcomes})", answer), answer
+        assert re.search(rf"(?m)^{condition}  .* was \d\.\d\d times", answer), answer
