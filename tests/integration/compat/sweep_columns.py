@@ -1,10 +1,11 @@
 """Record the header of ``summary.csv`` and the FOM names of many sweeps.
 
-To add a release, run this in an empty directory, as ``record_data.py``:
+To add a release, raise ``__version__`` and run this in the repository:
 
-    python $REPO/tests/integration/compat/sweep_columns.py
+    python -m tests.integration.compat.sweep_columns
 
-It writes ``sweep-columns-VERSION.tar.xz`` into ``data/``, where the test finds it.
+It writes ``sweep-columns-VERSION.tar.xz`` into ``data/``, where the test finds it, and
+never replaces a record. ``README.md`` shows how to record an earlier source tree.
 A sweep that the release rejects is left out, so `SWEEPS` may have later options.
 """
 
@@ -13,6 +14,7 @@ import json
 import re
 import shlex
 import shutil
+import sys
 import tempfile
 from contextlib import chdir, redirect_stdout, suppress
 from pathlib import Path
@@ -72,6 +74,7 @@ SWEEPS = {
     " --workload workload.py:make --precision bfloat16 --set optimizer.lr=0.01"
     " --set measure.target.loss=0.5 --set study.budget.steps=20",
     "probed": f"{TINY} {SGP} --slowdowns large-messages --probe-forms",
+    "contenders": f"{TINY} {SGP} --slowdowns none --contenders",
     "confirmed": f"{TINY} --algorithms adpsgd --slowdowns 4x --confirm",
     "repeated": f"{TINY} {SGP} --slowdowns none --until-significant 2",
     "tuned": f"{TINY} {SGP} --slowdowns none --tune --set tune.trials=4",
@@ -124,13 +127,25 @@ def collect_names(table, output):
     return {"header": table.partition("\n")[0].split(","), "fom": sorted(set(names))}
 
 
-if __name__ == "__main__":
+def main():
+    fixture = f"sweep-columns-{__version__}"
+    path = DATA / f"{fixture}.tar.xz"
+    if path.exists():  # an unreleased tree still has the latest release's version
+        sys.exit(
+            f"{path} exists: raise __version__, or remove it to record the tree of "
+            f"release {__version__} again"
+        )
     recorded = {}
     for name, command in SWEEPS.items():
         with tempfile.TemporaryDirectory() as folder, chdir(folder):
             if names := describe(command):
                 recorded[name] = names
-    Path("names.json").write_text(json.dumps(recorded, indent=1))
-    fixture = f"sweep-columns-{__version__}"
-    record_data.pack(fixture)
-    shutil.move(f"{fixture}.tar.xz", DATA / f"{fixture}.tar.xz")
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        Path("names.json").write_text(json.dumps(recorded, indent=1))
+        record_data.pack(fixture)
+        shutil.move(path.name, path)
+    print(f"recorded {len(recorded)} of {len(SWEEPS)} sweeps in {path}")
+
+
+if __name__ == "__main__":
+    main()

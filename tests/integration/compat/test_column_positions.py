@@ -7,6 +7,7 @@ import pytest
 
 from dsgd_bench import report
 from dsgd_bench.cli import dispatch
+from dsgd_bench.cli.sweep_options import HELP_GROUPS
 from dsgd_bench.host import environment
 from dsgd_bench.report.figures import time_breakdown
 from tests.integration.compat import released_columns, sweep_columns
@@ -80,15 +81,29 @@ def test_a_sweep_keeps_its_columns_and_fom_names(
 ):
     if "--workload" in sweep_columns.SWEEPS[name]:
         pytest.importorskip("torch", reason="a workload needs PyTorch")
+    releases = [record[name] for record in sweep_records if name in record]
+    if not releases:
+        pytest.skip("no recorded release has the options of this sweep")
     monkeypatch.chdir(tmp_path)
     now = sweep_columns.describe(sweep_columns.SWEEPS[name])
-    releases = [record[name] for record in sweep_records if name in record]
-    assert releases
     header = []
     for released in releases:  # where two disagree, the earlier one holds
         header += [column for column in released["header"] if column not in header]
         assert sorted(set(released["fom"]) - set(now["fom"])) == []
     assert moved(header, now["header"]) == []
+
+
+def test_the_recorded_sweeps_use_every_option():
+    options = {option for group in HELP_GROUPS.values() for option in group}
+    assert options <= set(" ".join(sweep_columns.SWEEPS.values()).split())
+
+
+def test_a_record_of_the_sweeps_is_never_replaced(tmp_path, monkeypatch):
+    monkeypatch.setattr(sweep_columns, "DATA", tmp_path)
+    monkeypatch.setattr(sweep_columns, "SWEEPS", {})
+    sweep_columns.main()
+    with pytest.raises(SystemExit, match="raise __version__"):
+        sweep_columns.main()
 
 
 def test_new_settings_are_appended_in_the_order_of_their_releases(released, tmp_path):
