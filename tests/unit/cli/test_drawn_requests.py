@@ -4,6 +4,7 @@
 """
 
 import random
+import re
 import sys
 import tempfile
 from collections import Counter
@@ -59,6 +60,12 @@ CONDITION = '[conditions.skewed]\nproblem.shards = { by = "dirichlet", alpha = 0
 CHEAP = "--set=optimizer.lr=0.1", "--set=forms.accumulation=[1]", "--dry-run"
 
 
+def copy_sweep():
+    """Return the sweep with `CONDITION` alone; a copy requests all its conditions."""
+    text = shipped.study_file("sweep").read_text()
+    return re.sub(r"(?m)^\[conditions\b.*\n(?:(?!\[).*\n)*", "", text) + CONDITION
+
+
 def has_rate(trial, rate):
     return trial.slowdown.links.bandwidth == rate <= trial.network.inter_node.bandwidth
 
@@ -88,7 +95,7 @@ def check_command(seed):
     sizes = draw.sample([1, 2, 3, 4], draw.randint(1, 2))
     options = draw.sample(list(OPTIONS), draw.randint(0, 2))
     study = "copy.toml" if "skewed" in slowdowns else "sweep"
-    Path("copy.toml").write_text(shipped.study_file("sweep").read_text() + CONDITION)
+    Path("copy.toml").write_text(copy_sweep())
     words = ["simulate", study, *CHEAP, *options, f"--set=study.ranks={sizes}"]
     words += ["--algorithms", ",".join(algorithms), "--slowdowns", ",".join(slowdowns)]
     try:
