@@ -267,3 +267,27 @@ def test_a_search_predicts_the_samples_only_of_its_own_training(change, applies)
     )
     expected = (search.epochs, search.seeds) if applies else None
     assert read_searched_samples(trial) == expected
+
+
+@pytest.mark.parametrize(("seconds", "has_held"), [(2.5, True), (2.7, False)])
+def test_a_lead_has_held_if_the_rival_is_faster_on_the_new_seeds(seconds, has_held):
+    (confirmation,) = confirm([seconds] * NEW_SEEDS).confirmations
+    assert (confirmation.has_held, confirmation.is_reversed) == (has_held, not has_held)
+
+
+@pytest.mark.parametrize(("leader", "baseline"), [(0, 0), (1, 0), (1, 1)])
+def test_later_repeats_count_only_if_both_rows_have_them(leader, baseline):
+    verdict = confirm([*FASTER, *[2.0] * leader], [*SLOWER, *[2.6] * baseline])
+    assert verdict.confirmations[0].has_later_repeats == bool(leader and baseline)
+
+
+def test_a_confirmation_is_incomplete_while_one_row_lacks_a_seed():
+    assert confirm(FASTER, SLOWER[:-1]).interrupted
+
+
+@pytest.mark.parametrize(
+    ("runs", "stands"), [(NEW_SEEDS, True), (NEW_SEEDS + 1, False)]
+)
+def test_a_row_that_was_passed_over_counts_again_with_seven_runs(runs, stands):
+    verdict = confirm(allreduce=[1.9] * runs)
+    assert verdict.confirmations[0].is_superseded != stands

@@ -4,6 +4,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.analysis import probe_checks
+from dsgd_bench.analysis.unlike_jobs import GRADIENT, MESSAGE, SlowerJob
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.trial import BudgetSpec
 from tests.support.runs import synthetic
@@ -70,3 +71,23 @@ def test_only_a_disturbance_bounds_the_effect_of_a_fault(alter, stalls, fraction
     attempts = [probe_checks.Probe(*alter(runs), None, stalled) for stalled in stalls]
     fault = probe_checks._find_fault(None, attempts, *runs)
     assert (fault and fault.time_fraction) == fraction
+
+
+def test_a_stall_is_relative_to_the_usual_step(read_probe):
+    assert read_probe([*[0.1] * 7, 0.3]).timing.step == pytest.approx(0.1)
+
+
+@pytest.mark.parametrize(
+    ("operation", "hosts", "is_unlike"),
+    [
+        (GRADIENT, ("a",), False),
+        (GRADIENT, ("a", "b", "c"), True),
+        (MESSAGE, ("a",), True),
+    ],
+)
+def test_slower_gradients_on_the_same_hosts_are_not_unlike_hardware(
+    operation, hosts, is_unlike, monkeypatch
+):
+    slower = SlowerJob((), hosts, ("a", "b"), operation, 2.0)
+    monkeypatch.setattr(probe_checks, "find_slower_jobs", lambda _: [slower])
+    assert probe_checks.has_unlike_hardware(None, None) == is_unlike

@@ -90,6 +90,32 @@ def test_a_final_all_reduce_is_a_transfer_of_every_worker():
     assert list_parts(bars["sgp"]) == pytest.approx([3, 0, 0, 0, 1.5, 0])
 
 
+def test_communication_within_a_group_is_a_transfer():
+    runs = spend("sgp", compute=3.0, transfer=1.0, group=0.5)
+    bars = read_bars(runs, spend("allreduce", compute=9.0))
+    assert list_parts(bars["sgp"]) == pytest.approx([3, 0, 0, 0, 1.5, 0])
+
+
+def test_the_figure_stacks_the_parts_and_marks_all_reduce():
+    verdict = single_verdict(
+        spend("sgp", 2.0, compute=3.0, transfer=1.0),
+        spend("allreduce", compute=1.5, waiting=4.5),
+        spend("dasgd", compute=1.5, injected=28.5),
+    )
+    (panel,) = time_split.list_panels(list_columns([verdict]))
+    (axes,) = time_split.draw([panel]).axes
+    boxes = [path.vertices for path in axes.collections[0].get_paths()]
+    ends = {}
+    for y, bar in enumerate(panel.bars):
+        own = [box for box in boxes if round(box[0, 1]) == y]
+        ends[bar.config.algorithm] = [box[:, 0].max() for box in own]
+    assert ends["sgp"] == pytest.approx([1.5, 3, 3, 3, 4, 4])
+    assert ends["allreduce"] == pytest.approx([1.5, 1.5, 1.5, 6, 6, 6])
+    assert axes.lines[0].get_xdata()[0] == 6
+    assert axes.get_xlim() == (0, 12)  # a bar is cut at twice the longer of the pair
+    assert any(x.get_text().startswith("mostly injected: 30") for x in axes.texts)
+
+
 def test_the_time_that_failures_cost_is_in_the_rest():
     runs = with_goodput(spend("sgp", compute=3.0, waiting=1.0), 0.75)
     bars = read_bars(runs, spend("allreduce", compute=9.0))

@@ -8,7 +8,7 @@ from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench.config.cells import open_forms
-from dsgd_bench.spec.contenders import Prediction
+from dsgd_bench.spec.contenders import Prediction, RateSearch
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.ranges import MAX_SEED
@@ -171,3 +171,91 @@ def test_a_failed_search_keeps_the_rate_of_the_pilot(contender, search):
 def test_the_digits_and_tables_are_not_searched(contender, search):
     contenders = [contender(problem="mlp")]
     assert search(contenders, best_at(1.7)) == (contenders, [])
+
+
+def test_the_first_three_rates_of_several_seeds_run_in_one_round(contender, tmp_path):
+    searches = ContenderSearches(tmp_path, is_in_job=False)
+    searches.apply([contender()])
+    rates = sorted(run.optimizer.lr for run in searches.due.values())
+    assert rates == [0.588] * 3 + [1.0] * 3 + [1.7] * 3
+
+
+def with_search(trial, search):
+    return structs.replace(trial, choice=structs.replace(trial.choice, search=search))
+
+
+def test_a_searched_trial_keeps_its_rate_and_shares_its_search(contender, search):
+    first = with_search(contender(), RateSearch((1.7,), 1.7, (4.0,), BUDGET))
+    searched, runs = search([first, contender(slowdown="heavy-tailed")], best_at(1.0))
+    assert ([trial.optimizer.lr for trial in searched], runs) == ([1.0, 1.7], [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "pilot_lr", "is_reused"),
+    [
+        ("sgp", 0.76, False),
+        ("sgp", 0.77, True),
+        ("sgp", 1.3, True),
+        ("sgp", 1.31, False),
+        ("allreduce", 1.0, False),
+    ],
+)
+def test_a_stored_search_holds_for_its_form_within_half_a_step_of_the_rate(
+    kind, pilot_lr, is_reused, contender, tmp_path, monkeypatch
+):
+    """Half a step is a factor of 1.304, the root of 1.7."""
+
+    def with_rate(trial, lr):
+        return structs.replace(trial, optimizer=structs.replace(trial.optimizer, lr=lr))
+
+    found = RateSearch((1.7,), 1.7, (4.0,), BUDGET)
+    stored = with_search(with_rate(contender(), 1.7), found)
+    monkeypatch.setattr(contender_searches.trials, "read_trials", lambda _: [stored])
+    searches = ContenderSearches(tmp_path, is_in_job=False)
+    searches.apply([with_rate(contender(kind, seeds=1), pilot_lr)])
+    assert bool(searches.due) != is_reused
+
+
+def test_a_miss_on_one_seed_counts_as_at_most_twice_the_budget():
+    reached, diverged = Curve(), Curve()
+    for curve, epochs, loss in (reached, 5.0, 1.0), (diverged, BUDGET, math.inf):
+        curve.add(0.0, 2.0, 1.0)
+        curve.add(epochs, loss, loss - 1)
+    score = contender_searches._score([reached, diverged])
+    assert math.exp(score) == pytest.approx(math.sqrt(5 * 20))
+
+
+def test_a_written_budget_is_kept(contender, search):
+    trial = contender(seeds=1)
+    trial = structs.replace(trial, origins=trial.origins | {"budget": "written"})
+    (searched,), _ = search([trial], lambda run: 2 * best_at(1.0)(run))
+    assert searched.budget.epochs == BUDGET
+
+
+@pytest.mark.parametrize(
+    ("seeds", "epochs"), [(3, [BUDGET] * 9), (1, [BUDGET, 5.5, 5.5, 5.5])]
+)
+def test_a_search_is_planned_in_its_cheapest_condition(seeds, epochs, contender):
+    """The pilot expects 5 epochs, and a losing run ends a tenth later."""
+    costs = {}
+    for slowdown, cost in ("none", 3.0), ("heavy-tailed", 2.0):
+        trial = contender(slowdown=slowdown, seeds=seeds)
+        options = [structs.replace(x, samples=5.0) for x in trial.choice.options]
+        choice = structs.replace(trial.choice, options=tuple(options))
+        costs[slowdown] = structs.replace(trial, choice=choice), cost
+    runs = contender_searches.list_typical_runs(costs)
+    assert [run.budget.epochs for run in runs] == epochs
+    assert {run.slowdown.kind for run in runs} == {"heavy-tailed"}
+
+
+def test_a_job_repeats_a_crashed_run_only_once(contender, tmp_path):
+    rates = []
+    for _ in range(3):
+        searches = ContenderSearches(tmp_path, is_in_job=True)
+        searches.apply([contender(seeds=1)])
+        (run,) = searches.due.values()
+        rates.append(run.optimizer.lr)
+        folder = TrialLocator(tmp_path / SEARCHES).of(run)
+        folder.path.mkdir(parents=True, exist_ok=True)
+        folder.fail("out of memory")
+    assert rates == [1.0, 1.0, 0.588]

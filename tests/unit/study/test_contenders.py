@@ -7,16 +7,21 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.analysis.aggregation import summarize, trial_info
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.probe_checks import ProbeChecker, ProbeFault
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.cells import open_forms
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.collect import collect
 from dsgd_bench.report.export.summary_files import to_json
+from dsgd_bench.spec.contenders import Prediction
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import contender_rounds, form_probes, node_choice
 from dsgd_bench.trace import open_trace, trials
 from dsgd_bench.trace.trials import TrialLocator
@@ -74,6 +79,45 @@ def test_a_row_without_a_prediction_trains_its_largest_accumulation(forms):
         forms, allreduce_1=math.inf, allreduce_2=math.inf, sgp_1=math.inf, adpsgd_1=1
     )
     assert set(node_choice.find_losers(costs)) == {"allreduce_1"}
+
+
+def test_a_row_with_one_predicted_form_omits_its_unpredicted_ones(forms):
+    costs = price(forms, allreduce_1=2, allreduce_2=math.inf)
+    assert set(node_choice.find_losers(costs)) == {"allreduce_2"}
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_only_an_unfinished_trial_is_omitted(forms, is_finished, tmp_path):
+    folder = TrialFolder(tmp_path)
+    if is_finished:
+        folder.ready.touch()
+    job = Job("sweep", forms[DELAYS, "sgp", 1], Machine())
+    for detail in "first", "second":
+        reason = OmissionReason.create("pilot", detail)
+        node_choice.store(job, folder, reason)
+        assert (folder.omission == reason) != is_finished
+
+
+@pytest.mark.parametrize(
+    ("slowdown", "kind", "fractions"),
+    [(DELAYS, "adpsgd", [0.75]), (DELAYS, "allreduce", []), ("none", "adpsgd", [])],
+)
+def test_a_faulty_probe_of_an_omitted_form_counts_in_its_side_and_condition(
+    forms, slowdown, kind, fractions, tmp_path, monkeypatch
+):
+    """SGP is predicted at 6 s, or 3 s without the fault, and the other form at 4 s."""
+
+    def predict(trial, seconds):
+        choice = structs.replace(trial.choice, prediction=Prediction(1.0, seconds))
+        return structs.replace(trial, choice=choice)
+
+    fault = ProbeFault(TrialFolder(tmp_path), "was disturbed", 0.5)
+    monkeypatch.setattr(ProbeChecker, "find_faults", lambda *_: [fault])
+    trained = trial_info(predict(forms[slowdown, kind, 1], 4.0), "sweep")
+    faults = ProbeChecker(tmp_path).find_omission_faults(
+        predict(forms[DELAYS, "sgp", 1], 6.0), RunMetrics(trained, "reached", "", "mpi")
+    )
+    assert [fault.time_fraction for fault in faults] == fractions
 
 
 @pytest.mark.parametrize("cost", [0.1, 10])

@@ -17,9 +17,17 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import AlgorithmSpec, SlowdownSpec, SlowLinksSpec, Study
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    FormChoice,
+    ProblemSpec,
+    SlowdownSpec,
+    SlowLinksSpec,
+    Study,
+)
 from dsgd_bench.study import contender_rounds, form_probes, node_choice
 from dsgd_bench.study.reuse import stored_probes
+from dsgd_bench.study.step_prediction import predict_step
 from tests.support.runs import synthetic
 from tests.support.runs.known_runs import change
 from tests.support.runs.report_verdicts import make_runs
@@ -270,6 +278,7 @@ def test_a_batch_beyond_the_search_needs_as_many_steps(kind, ranks, epochs):
         ((4.0, 16.0), 4.0, 8 * 32 * 4),
         ((4.0, None), 4.0, 8 * 26 * 4),  # a miss counts as 1.3 times the budget
         ((4.0, 16.0), None, 8 * 32 * 26),
+        ((None, None), None, math.inf),
         ((None, None), 4.0, 4**3),
     ],
 )
@@ -288,3 +297,111 @@ def test_a_contender_is_timed_over_its_search_and_its_run(
     places = SimpleNamespace(of=lambda _: folder)
     measured = contender_rounds._measure_time([stored], places)
     assert measured == pytest.approx(product ** (1 / 3))
+
+
+@pytest.mark.parametrize(
+    ("kind", "drops", "compute", "slow", "gradients"),
+    [
+        ("allreduce", False, {}, (0,), 3 * 5),
+        ("allreduce-balanced", False, {"balance_steps": True}, (0,), 120 / 32),
+        ("allreduce-balanced", False, {}, (0,), 3 * 40 / 32),
+        ("allreduce-balanced", False, {}, (0, 1, 2, 3), 3 * 5),
+        ("allreduce-balanced", True, {"keep_batch": True}, (0,), 3),
+        ("allreduce-balanced", True, {}, (0,), 3 * 4 / 3),
+        ("allreduce-balanced", True, {}, (0, 1), 3 * 4 / 2),
+    ],
+)
+def test_a_step_has_its_own_gradients_and_the_rest_of_the_probe(
+    kind, drops, compute, slow, gradients
+):
+    """The probe has two gradients of 0.2 s, and the form has three of 32 samples."""
+    trial = synthetic.make_trial(
+        kind, settings={"drop_stragglers": True} if drops else {}
+    )
+    form = structs.replace(
+        trial,
+        compute=structs.replace(trial.compute, accumulation=3, **compute),
+        slowdown=SlowdownSpec(kind="constant", ranks=slow, factor=5.0),
+    )
+    timing = Timing(step=0.7, gradient=0.4, update=0.1, all_reduce=None)
+    step = predict_step(form, timing, probed_count=2)
+    assert step == pytest.approx(0.2 * gradients + 0.3, rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("source", "grouped_cost", "losers"),
+    [
+        ("pilot", 9.0, [1]),
+        ("pilot", math.inf, []),
+        ("formula", math.inf, [1]),
+        ("written", 9.0, []),
+    ],
+)
+def test_only_searches_or_the_formula_can_omit_a_group_size(
+    node_forms, source, grouped_cost, losers
+):
+    flat, grouped = (structs.replace(x, origins={"rate": source}) for x in node_forms)
+    costs = {0: (flat, 1.0), 1: (grouped, grouped_cost)}
+    assert list(node_choice.find_losers(costs)) == losers
+
+
+def test_a_form_is_not_omitted_for_another_of_its_own_group_size(node_forms):
+    flat, grouped = node_forms
+    costs = {0: (flat, 1.0), 1: (flat, 2.0), 2: (grouped, 2.0)}
+    assert list(node_choice.find_losers(costs)) == [2]
+
+
+@pytest.mark.parametrize(
+    ("costs", "kept"),
+    [((2.29, 2.0, 9.0), [1, 0]), ((2.31, 2.0, 9.0), [1]), ((2.2, 2.1, 2.0), [2, 1])],
+)
+def test_the_second_best_form_trains_if_it_is_within_15_percent(
+    costs, kept, monkeypatch
+):
+    monkeypatch.setattr(form_choice, "_predict_cost", lambda x, *_: (costs[x], 0))
+    assert form_choice._list_close(range(3), None, ()) == kept
+
+
+@pytest.mark.parametrize(
+    ("kind", "workers"), [("allreduce", 4), ("odsgd-colocated", 4), ("odsgd", 3)]
+)
+def test_a_predicted_throughput_counts_no_server(open_trials, kind, workers):
+    """Two batches of 4 take a step of 0.5 s."""
+    trial = open_trials["allreduce"]
+    form = trial.with_form(open_forms.find_option(trial, 2, "float32"), "float32")
+    form = structs.replace(form, algorithm=AlgorithmSpec(kind))
+    timings = {(2, "float32"): Timing(0.5, 0.2, 0.0, None)}
+    prediction = form_probes._with_prediction(form, timings).choice.prediction
+    assert prediction.throughput == pytest.approx(workers * 8 / 0.5, rel=1e-4)
+
+
+def test_group_sizes_are_compared_by_their_steps_times_the_probed_step(
+    open_trials, tmp_path, monkeypatch
+):
+    """Two batches need 2^0.3 / 2 times the steps of one."""
+    probes = KnownProbes(lambda _: 3.0)
+    monkeypatch.setattr(stored_probes, "StoredProbes", lambda *_: probes)
+    trial = open_trials["allreduce"]
+    form = trial.with_form(open_forms.find_option(trial, 2, "float32"), "float32")
+    choices = form_probes._Choices([], tmp_path, Machine(), (), ())
+    assert choices._predict_time(form) == pytest.approx(3 * 2**0.3 / 2, rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("problem", "seconds", "is_advised"),
+    [
+        ("mlp", 119, False),
+        ("mlp", 121, True),
+        ("mlp", 3601, True),
+        ("torch", 3599, True),
+        ("torch", 3601, False),  # --contenders is advised instead
+    ],
+)
+def test_probes_are_advised_from_two_minutes_on(
+    open_trials, problem, seconds, is_advised
+):
+    probed = structs.replace(open_trials["allreduce"], problem=ProblemSpec(problem))
+    choice = FormChoice(probed.choice.options[:1], ("float32",))
+    planned = [probed, structs.replace(probed, choice=choice)]
+    assert bool(form_probes.advise_probes(planned, seconds)) == is_advised
+    assert not form_probes.advise_probes([probed], seconds)

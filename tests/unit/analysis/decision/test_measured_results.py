@@ -322,6 +322,23 @@ def test_a_rival_within_a_tenth_of_the_best_one_is_named(ratio, close):
 
 
 @pytest.mark.parametrize(
+    ("told", "untold", "speedup"),
+    [(1.0, (3.0, 5.0), 1.5), (1.0, (None, 1.5), 0.75), (4.0, (3.0, 5.0), None)],
+)
+def test_a_told_baseline_comes_with_the_speedup_over_the_best_untold_one(
+    told, untold, speedup
+):
+    dropping = make_runs("allreduce-balanced", told)
+    verdict = decide(
+        make_runs("sgp", 2.0),
+        change(dropping, "trial", settings={"drop_stragglers": True}),
+        make_runs("allreduce", untold[0]),
+        make_runs("allreduce-bucketed", untold[1]),
+    )
+    assert verdict.result.untold_speedup == speedup
+
+
+@pytest.mark.parametrize(
     ("cost", "repeats", "outcome"),
     [
         (0.99, 1, "no winner"),
@@ -360,3 +377,15 @@ def test_the_runner_up_wins_on_further_seeds_that_it_shares(later, winner):
         make_runs("dasgd", 9.0),
     )
     assert verdict.winner.algorithm == winner
+
+
+def test_a_miss_still_has_a_ratio_of_throughputs():
+    missed = change(make_runs("sgp", None), "times", per_epoch=2.0)
+    result = decide(missed, make_runs("allreduce", 5.0)).result
+    assert result.throughput_ratio == 2.5
+
+
+def test_one_crash_among_unreadable_runs_is_a_failure():
+    (crashed,) = make_runs("sgp", "crashed")
+    unreadable = change(make_runs("allreduce", "crashed"), status="unreadable")
+    assert decide([crashed], unreadable).no_winner is NoWinner.FAILED

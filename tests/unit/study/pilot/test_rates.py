@@ -9,11 +9,18 @@ from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells.protocols import Search
-from dsgd_bench.spec.trial import OptimizerSpec
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    MeasureSpec,
+    OptimizerSpec,
+    ScheduleSpec,
+)
 from dsgd_bench.study.pilot import (
     baseline,
     derived_searches,
     other_searches,
+    rate_search,
     rules,
     workload_search,
     workload_table,
@@ -364,3 +371,48 @@ def test_a_written_rate_must_learn_on_every_seed():
     train = train_with(lambda lr, _, seed: 11.0 if lr == 3 and seed == 2 else 1.0)
     with pytest.raises(rules.NoAnswerError):
         rules.choose(train, 3.0, has_target=False, has_budget=True)
+
+
+@pytest.mark.parametrize(
+    ("budget", "schedule", "limit", "epochs", "length"),
+    [
+        ({}, {"kind": "cosine"}, 5.0, 5.0, 20.0),
+        ({}, {"kind": "cosine", "length": 30.0}, 5.0, 5.0, 30.0),
+        ({}, {"kind": "cosine"}, 21.0, 20.0, 0.0),
+        ({}, {"kind": "StepLR"}, 5.0, 20.0, 0.0),
+        ({"steps": 99}, {"kind": "cosine"}, 5.0, 20.0, 0.0),
+    ],
+)
+def test_a_shortened_run_keeps_the_schedule_of_its_20_epochs(
+    reference, budget, schedule, limit, epochs, length
+):
+    optimizer = OptimizerSpec(schedule=ScheduleSpec(**schedule))
+    trial = structs.replace(
+        reference, budget=BudgetSpec(epochs=20.0, **budget), optimizer=optimizer
+    )
+    short = rate_search.cut_short(trial, limit)
+    assert short.budget.epochs == epochs
+    assert (short.optimizer.schedule.length or 0.0) == length
+
+
+@pytest.mark.parametrize(("kind", "workers"), [("sgp", 8), ("odsgd", 7)])
+def test_a_stored_curve_counts_the_samples_of_all_workers(
+    reference, kind, workers, monkeypatch
+):
+    """The loss meets 1 after 15 steps, and a step has two batches of 2 samples."""
+    trace = {
+        "copy_steps": np.tile([0, 10, 20], (8, 1)),
+        "loss_of_mean": np.array([2.0, 1.5, 0.5]),
+        "accuracy_of_mean": np.zeros(3),
+        "loss_error": np.array([0.3, 0.2, 0.1]),
+    }
+    monkeypatch.setattr(rate_search, "open_trace", lambda _: trace)
+    trial = structs.replace(
+        reference,
+        ranks=8,
+        algorithm=AlgorithmSpec(kind),
+        compute=structs.replace(reference.compute, accumulation=2),
+        measure=MeasureSpec(target_loss=1.0),
+    )
+    curve = rate_search.read_curve(trial, None, 100)
+    assert (curve.crossing, curve.error) == pytest.approx((15 * 4 * workers / 100, 0.1))
