@@ -115,9 +115,12 @@ def _warn_of_shadowed_overrides(tables: Table, overrides: Table) -> None:
         table.get("optimizer") if isinstance(table, dict) else None
         for table in (algorithms if isinstance(algorithms, list) else [algorithms])
     ]
+    # A challenge gives both keys, because the shared one selects its earlier rivals.
+    given = dict(sweep.leaves(overrides))
     for key, value in changed.items():
         is_shadowed = all(isinstance(table, dict) and key in table for table in own)
-        if is_shadowed and not isinstance(value, dict):
+        is_intended = ("algorithm", "optimizer", key) in given
+        if is_shadowed and not (is_intended or isinstance(value, dict)):
             printing.print_stderr(
                 f"dsgd-bench: warning: the override of optimizer.{key} has no effect, "
                 f"because every algorithm has its own: set algorithm.optimizer.{key}"
