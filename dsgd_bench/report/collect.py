@@ -524,11 +524,15 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
     remedy = "specify a results folder written by dsgd-bench run, simulate or submit"
     if not folder.exists():
         return f"{folder} does not exist: {remedy}"
+    unfinished = sum(len(study.unfinished) for study in studies)
+    state = f"no trial in {folder} has finished"
+    if unfinished:
+        state += f" ({unfinished} started)"
     with suppress(TraceError, OSError):
         if missing := read_missing(folder):
             return (
-                f"no trial in {folder} has finished, and {pending.describe(missing)}:"
-                " run or submit the study, unless dsgd-bench status shows a queued job"
+                f"{state}, and {pending.describe(missing)}: run or submit the study,"
+                " unless dsgd-bench status shows a queued job"
             )
     omitted = [pair for study in studies for pair in study.omitted]
     if reasons := [reason for trial, reason in omitted if trial.benchmark]:
@@ -536,12 +540,8 @@ def _no_results_message(folder: Path, studies: list[CollectedTrials]) -> str:
             f"the benchmark has omitted every trial in {folder} ({min(reasons)}): "
             "choose a smaller --size"
         )
-    unfinished = sum(len(study.unfinished) for study in studies)
     if unfinished:
-        return (
-            f"no trial in {folder} has finished ({unfinished} started): wait for the"
-            " study to finish, or run it again to resume"
-        )
+        return f"{state}: wait for the study to finish, or run it again to resume"
     if any(study.abandoned for study in studies):
         return (
             f"the trials in {folder} were stopped under a rule that has changed since, "

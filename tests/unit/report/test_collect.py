@@ -11,6 +11,7 @@ from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report, write_report
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study.submission import status
+from dsgd_bench.trace import pending
 from tests.support.runs import synthetic
 from tests.support.runs.report_counts import (
     make_outcome,
@@ -172,6 +173,9 @@ def test_rejects_folder_with_only_unfinished_trials(tmp_path):
     (trial / trial_folder.READY).unlink()
     with pytest.raises(TraceError, match=r"no trial in .* has finished \(1 started\)"):
         read_report(tmp_path)
+    pending.update_list(trial.parent, [make_trial(1)])
+    with pytest.raises(TraceError, match=r"\(1 started\), and 1 trial is missing"):
+        read_report(trial.parent)
 
 
 @pytest.mark.parametrize(
