@@ -32,12 +32,16 @@ _LIBRARY_FOLDERS = (f"{Path(os.__file__).parent}/", f"{Path(__file__).parents[1]
 """The standard library and dsgd_bench."""
 
 
-def is_user_file(file: str) -> bool:
-    """Return whether a module's file or folder is the user's, and not a library's."""
+def is_user_file(file: str, plugin: str) -> bool:
+    """Return whether a module's file or folder is the user's, and not a library's.
+
+    The folders above the file `plugin` may have any names, such as ``.cache``.
+    """
     parts = file.split("/")
     if file.startswith(_LIBRARY_FOLDERS) or not INSTALL_DIRECTORIES.isdisjoint(parts):
         return False
-    if any(part.startswith(GENERATED_PREFIXES) for part in parts):
+    above = plugin.split("/")
+    if any(x.startswith(GENERATED_PREFIXES) and x not in above for x in parts):
         return False
     for entry in sys.path:  # as after pip install --target
         top = file.removeprefix(f"{entry}/").partition("/")[0]

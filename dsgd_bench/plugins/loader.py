@@ -58,6 +58,12 @@ _builds: dict[str, set[bytes]] = {}
 
 _NO_PROJECT = nullcontext()
 
+EXIT_REMEDY = (
+    "the file gets no command-line options, so give each a default, and keep the "
+    'script\'s own work under if __name__ == "__main__"'
+)
+"""The advice if a plug-in exits, as ``argparse`` does without a required option."""
+
 
 def is_reference(text: str) -> bool:
     """Return whether a string is a plug-in reference such as ``mine.py:my_sgd``.
@@ -271,7 +277,7 @@ def _find_project(digest: str) -> "Project":
         source = _trusted_sources[digest]
         if not sys.modules.keys().isdisjoint((source.place, *(source.imports or ()))):
             _evict_edited(source.place, source.text)
-        _projects[digest] = Project(source)
+        _projects[digest] = Project(source, is_scanned=digest in _builds)
     return _projects[digest]
 
 
@@ -415,18 +421,17 @@ def _execute_file(project: "Project", name: str) -> ModuleType:
 
 def _plugin_error(location: str, error: BaseException) -> ConfigError:
     """Return a `ConfigError` that describes a plug-in's failure and names the line."""
-    frames = traceback.extract_tb(error.__traceback__)
-    lines = [frame.lineno for frame in frames if frame.filename == location]
-    lines += [error.lineno] if isinstance(error, SyntaxError) else []
-    line_note = f", line {lines[-1]}," if lines else ""
+    place = locate_exception(error, location)
+    subject = f"{place[0]}, line {place[1]}," if place else location
     return ConfigError(
-        f"{location}{line_note} fails with {describe_exception(error)}: "
-        f"{_remedy(location, error)}"
+        f"{subject} fails with {describe_exception(error)}: {_remedy(location, error)}"
     )
 
 
 def _remedy(location: str, error: BaseException) -> str:
     """Return advice on how to fix an error in a plug-in."""
+    if isinstance(error, SystemExit):
+        return EXIT_REMEDY
     if not location.endswith(".py") or not isinstance(error, ImportError):
         return "fix the error"
     if not error.name and "relative import" in str(error):
@@ -443,6 +448,48 @@ def describe_failure(error: Exception) -> str:
 
 
 def describe_exception(error: BaseException) -> str:
-    """Return the type of an exception and the first line of its message."""
-    text = str(error).strip().partition("\n")[0]
+    """Return an exception in one line, with the cause that a library has wrapped."""
+    causes = _list_causes(error)
+    outer, inner = _summarize(error), _summarize(causes[-1])
+    if len(causes) == 1 or inner.partition(": ")[2] in outer:
+        return outer
+    return f"{outer.rstrip('.')}; caused by {inner}"
+
+
+def locate_exception(error: BaseException, plugin: str) -> tuple[str, int] | None:
+    """Return the innermost file and line of the user's in an exception's causes."""
+    from dsgd_bench.plugins.dependencies import is_user_file
+
+    places: list[tuple[str, int]] = []
+    for cause in _list_causes(error):
+        for frame, line in traceback.walk_tb(cause.__traceback__):
+            places.append((frame.f_code.co_filename, line))
+        if isinstance(cause, SyntaxError) and cause.filename and cause.lineno:
+            places.append((cause.filename, cause.lineno))
+    for file, line in reversed(places):
+        is_source = file.endswith(".py") and Path(file).is_absolute()
+        if file == plugin or (is_source and is_user_file(file, plugin)):
+            return file, line
+    return None
+
+
+def format_place(error: BaseException, plugin: str = "") -> str:
+    """Return " at net.py, line 3" for an exception in the user's code, or else ""."""
+    place = locate_exception(error, plugin)
+    return f" at {Path(place[0]).name}, line {place[1]}" if place else ""
+
+
+def _list_causes(error: BaseException) -> list[BaseException]:
+    """Return an exception and those from which it was raised, the outermost first."""
+    causes = [error]
+    while (cause := causes[-1].__cause__) is not None and cause not in causes:
+        causes.append(cause)
+    return causes
+
+
+def _summarize(error: BaseException) -> str:
+    """Return an exception's type and first line, and the second after a colon."""
+    text, _, rest = str(error).strip().partition("\n")
+    if text.endswith(":") and rest:
+        text += " " + rest.strip().partition("\n")[0]
     return f"{type(error).__name__}: {text}" if text else type(error).__name__

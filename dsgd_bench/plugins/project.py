@@ -24,7 +24,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from dsgd_bench.plugins import dependencies, reloading
-from dsgd_bench.plugins.dependencies import find_spec, is_user_file, locate
+from dsgd_bench.plugins.dependencies import find_spec, locate
 from dsgd_bench.plugins.stored_modules import (
     locate_stored,
     read_stored,
@@ -59,18 +59,24 @@ class _ProcessState(NamedTuple):
 class Project:
     """A reentrant context in which the code of one plug-in runs.
 
-    Attributes
+    Parameters
     ----------
     source : PluginSource
         The plug-in, with its stored modules.
+    is_scanned : bool
+        Whether `source` was just read from disk. Python then overrules the files that
+        the scan has found, because the plug-in may change `sys.path`.
+
+    Attributes
+    ----------
     loaded : dict of str to LoadedModule
         The user's modules that the plug-in has loaded, by name.
     working_folder : str
         The directory to which the plug-in has changed, or ``""``.
     """
 
-    def __init__(self, source: PluginSource) -> None:
-        self.source = source
+    def __init__(self, source: PluginSource, *, is_scanned: bool) -> None:
+        self.source, self._is_scanned = source, is_scanned
         self.loaded: dict[str, LoadedModule] = {}
         self.working_folder = ""
         self._folder_after_import: str | None = None
@@ -139,7 +145,7 @@ class Project:
             for name in select_unhashed(self.source, built):
                 if name not in imported and not name.startswith("."):
                     imported |= dependencies.user_modules(name, "")
-            own = {name: x for name, x in imported.items() if is_user_file(str(x))}
+            own = {name: x for name, x in imported.items() if self._is_own(str(x))}
         return own | built
 
     def list_shared_unscanned(self) -> list[str]:
@@ -164,13 +170,23 @@ class Project:
             self._claim(name)
         if name in self._files:
             found = find_spec(name, path)
-            is_found = found and found.origin and is_user_file(found.origin)
-            if is_found and name not in self.source.paths:
+            if found and found.origin and self._overrules_stored(name, found.origin):
                 return found
             return importlib.util.spec_from_file_location(name, self._files[name])
         if any(other.startswith(f"{name}.") for other in self._files):
             return find_spec(name, path) or ModuleSpec(name, None, is_package=True)
         return None
+
+    def _is_own(self, file: str) -> bool:
+        return dependencies.is_user_file(file, self.source.place)
+
+    def _overrules_stored(self, name: str, file: str) -> bool:
+        """Return whether to run the file that Python finds for a stored module."""
+        if not self._is_own(file):
+            return False
+        if self._is_scanned or name not in self.source.paths:
+            return True
+        return self._name_by_path(Path(os.path.realpath(file))) in self._files
 
     def _replace_state(self) -> None:
         self._outer = outer = _ProcessState(
@@ -229,7 +245,7 @@ class Project:
             return
         self._checked.add((top, len(sys.path)))
         own = locate(find_spec(top))
-        if top == "dsgd_bench" or not own or not is_user_file(own[0]):
+        if top == "dsgd_bench" or not own or not self._is_own(own[0]):
             return
         if top in sys.modules:
             other = locate(getattr(sys.modules[top], "__spec__", None))
@@ -267,7 +283,7 @@ class Project:
             return
         self._claim(name)
         file = getattr(sys.modules.get(name), "__dict__", {}).get("__file__")
-        if name not in self.loaded and isinstance(file, str) and is_user_file(file):
+        if name not in self.loaded and isinstance(file, str) and self._is_own(file):
             is_known = name in (self.source.imports or ()) or file == self.source.place
             if not is_known and file.endswith(".py"):
                 self._record(name, file)
@@ -276,7 +292,7 @@ class Project:
     def _load(self, loader: Any, module: ModuleType) -> None:
         """Execute a module in place of `SourceFileLoader.exec_module`."""
         name, file = loader.name, loader.path
-        if not is_user_file(file):
+        if not self._is_own(file):
             self._outer.exec_module(loader, module)
             return
         path = Path(os.path.realpath(file))
@@ -298,6 +314,8 @@ class Project:
 
     def _record(self, name: str, file: str) -> None:
         path = Path(os.path.realpath(file))
+        if name in self.loaded and self.loaded[name].path != path:
+            name = self._name_by_path(path)  # the plug-in has replaced a module
         sha256 = dependencies.module_hash(path)
         self.loaded.setdefault(name, LoadedModule(path, sha256, self._is_building))
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import dependencies
-from dsgd_bench.plugins.dependencies import EMPTY_HASH, module_hash
+from dsgd_bench.plugins.dependencies import EMPTY_HASH, is_user_file, module_hash
 from dsgd_bench.spec.source import PluginSource
 
 MAX_OUTSIDE_BYTES = 8 * 2**20
@@ -30,7 +30,7 @@ def add_modules(source: PluginSource, modules: Mapping[str, Path]) -> PluginSour
     keys = {
         name: _choose_key(name, path, folder)
         for name, path in modules.items()
-        if dependencies.is_user_file(str(path)) and stored.get(name) != path
+        if is_user_file(str(path), source.place) and stored.get(name) != path
     }
     outside = [name for name, key in keys.items() if key.startswith(("/", "../"))]
     if sum(modules[name].stat().st_size for name in outside) > MAX_OUTSIDE_BYTES:
@@ -39,12 +39,14 @@ def add_modules(source: PluginSource, modules: Mapping[str, Path]) -> PluginSour
     siblings, paths = dict(source.siblings), dict(source.paths)
     for name, key in sorted(keys.items()):
         if (text := dependencies.read_module(modules[name])) is None:
+            if name in outside:  # the plug-in may never import it
+                continue
             raise ConfigError(
                 f"{source.place} imports {modules[name]}, which cannot be read: check "
                 "its permissions, and save it as UTF-8 text"
             )
         siblings[key] = text
-        if _name_module(key) != name:
+        if _name_module(key) != name or name in paths:
             paths[name] = key
     return PluginSource(source.place, source.text, imports, siblings, paths)
 
@@ -53,10 +55,10 @@ def select_unhashed(
     source: PluginSource, modules: Mapping[str, Path]
 ) -> dict[str, Path]:
     """Return the modules whose code the hash of a source does not cover."""
-    hashes, stored = source.imports or {}, locate_stored(source)
+    hashes, stored = source.imports or {}, set(locate_stored(source).values())
     unhashed = {}
     for name, path in modules.items():
-        if name == source.place or stored.get(name) == path:
+        if name == source.place or path in stored:
             continue
         if module_hash(path) not in (hashes.get(name), EMPTY_HASH):
             unhashed[name] = path
@@ -65,8 +67,11 @@ def select_unhashed(
 
 def locate_stored(source: PluginSource) -> dict[str, Path]:
     """Return the real path that each stored module had, by its name."""
-    renamed = set(source.paths.values())
-    keys = {_name_module(key): key for key in source.siblings if key not in renamed}
+    renamed, keys = set(source.paths.values()), {}
+    for key in source.siblings:
+        name = _name_module(key)
+        if key not in renamed or name in (source.imports or ()):  # it has two names
+            keys[name] = key
     return {name: _locate(key, source) for name, key in (keys | source.paths).items()}
 
 

@@ -78,7 +78,8 @@ def user_errors(subject: str) -> Iterator[None]:
         raise
     except (Exception, SystemExit) as error:
         raise ConfigError(
-            f"{subject} fails with {loader.describe_exception(error)}: fix the plug-in"
+            f"{subject} fails with {loader.describe_exception(error)}"
+            f"{loader.format_place(error)}: fix the plug-in"
         ) from error
 
 

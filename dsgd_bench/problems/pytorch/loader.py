@@ -62,8 +62,9 @@ def build_module(
     except Exception as error:  # it is the user's code
         raise ConfigError(
             f"problem setting module = {name!r} failed with "
-            f"{loader.describe_exception(error)}; it receives shape and classes if it "
-            "declares them, and other arguments need a default or a value in [problem]"
+            f"{loader.describe_exception(error)}{loader.format_place(error)}; it "
+            "receives shape and classes if it declares them, and other arguments need "
+            "a default or a value in [problem]"
         ) from error
     check_module(module, name)
     return module

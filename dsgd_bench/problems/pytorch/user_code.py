@@ -1,10 +1,8 @@
 """One-line error messages for failures in a workload's code."""
 
 import re
-import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import torch
 
@@ -42,12 +40,12 @@ class UserCode:
         except (DsgdError, MemoryError, torch.cuda.OutOfMemoryError):
             raise
         except (Exception, SystemExit) as error:
-            frames = traceback.extract_tb(error.__traceback__)
-            lines = [frame.lineno for frame in frames if frame.filename == self._file]
-            place = f" at {Path(self._file).name}, line {lines[-1]}" if lines else ""
+            place = loader.format_place(error, self._file)
             cause = loader.describe_exception(error)
             fault = f"fails{place} while {activity()} ({cause})"
-            if _MISSING_GPU.search(str(error)):
+            if isinstance(error, SystemExit):
+                remedy = loader.EXIT_REMEDY
+            elif _MISSING_GPU.search(str(error)):
                 remedy = (
                     "create or load the model and the data on the CPU, without .cuda() "
                     'or "cuda"; each rank moves them to its own GPU'

@@ -72,7 +72,7 @@ def build_optimizers(
     options = _checked_options(build, options, "optimizer") | {"lr": spec.lr}
     built: Any
     takes_names = not inspect.isclass(build)
-    with user_errors("optimizer", spec.kind):
+    with user_errors("optimizer", spec.kind), loader.running(spec.kind):
         if spec.kind == "torch.optim.Muon":
             built = _muon_with_adamw(problem, parameters, options)
         elif takes_names:
@@ -152,7 +152,7 @@ def build_scheduler(spec: ScheduleSpec, optimizer: Optimizer) -> Any:
     table = "optimizer.schedule"
     build = _find(spec.kind, lr_scheduler, lr_scheduler.LRScheduler, table)
     options = _checked_options(build, spec.options, table)
-    with user_errors(table, spec.kind):
+    with user_errors(table, spec.kind), loader.running(spec.kind):
         scheduler = build(optimizer, **options)
     try:
         inspect.signature(scheduler.step).bind()
@@ -208,6 +208,7 @@ def user_errors(table: str, kind: str) -> Iterator[None]:
         raise
     except Exception as error:  # it may be the user's code
         raise ConfigError(
-            f"{table}.kind {kind} failed with {loader.describe_exception(error)}; "
+            f"{table}.kind {kind} failed with {loader.describe_exception(error)}"
+            f"{loader.format_place(error)}; "
             f"correct {table}.options, or choose another kind"
         ) from error

@@ -118,6 +118,93 @@ def test_the_sibling_wins_over_a_module_on_the_path(monkeypatch):
     assert sys.modules["zoo.net"] is own
 
 
+def assert_edits_count(file, monkeypatch, kind="work/train.py:Bowl"):
+    """Check that an edit gives a new trial, and that a job keeps the earlier code."""
+    trials = []
+    for size in (3, 5):
+        write(file, f"SIZE = {size}")
+        trials += read_trials(kind)
+        assert count_parameters(trials[-1]) == size
+    assert trial_id(trials[0]) != trial_id(trials[1])
+    monkeypatch.setattr(loader, "_projects", {})
+    monkeypatch.setattr(loader, "_builds", {})
+    assert count_parameters(trials[0]) == 3
+    assert loader.list_unhashed(trials[0].sources) == []
+
+
+def test_an_added_folder_wins_over_a_module_on_the_path(monkeypatch):
+    write("work/train.py", PROBLEM.format(WAYS["src/net.py"]))
+    write("other/net.py", "SIZE = 7")
+    monkeypatch.syspath_prepend(Path("other").absolute())
+    assert_edits_count("work/src/net.py", monkeypatch)
+
+
+def test_two_modules_that_are_loaded_under_one_name_are_both_in_the_id(monkeypatch):
+    line = (
+        "sys.modules.pop('net', None); sys.path.insert(0, HERE + '/a'); import net; "
+        "del sys.modules['net']; sys.path.insert(0, HERE + '/b'); import net"
+    )
+    write("work/train.py", PROBLEM.format(line))
+    write("work/a/net.py", "SIZE = 7")
+    assert_edits_count("work/b/net.py", monkeypatch)
+
+
+def test_a_module_with_two_names_is_stored_for_both(monkeypatch):
+    line = "import lib.net; sys.path.append(HERE + '/lib'); import net"
+    write("work/train.py", PROBLEM.format(line))
+    assert_edits_count("work/lib/net.py", monkeypatch)
+
+
+def test_a_project_may_be_in_a_cache_folder(monkeypatch):
+    write(".cache/work/train.py", PROBLEM.format(BY_NAME))
+    assert_edits_count(
+        ".cache/work/zoo/net.py", monkeypatch, ".cache/work/train.py:Bowl"
+    )
+
+
+def test_an_unused_module_on_the_path_may_be_undecodable(monkeypatch):
+    write("work/train.py", "def f(): import legacy")
+    Path("legacy.py").write_bytes(b"# \xe9")
+    monkeypatch.syspath_prepend(Path.cwd())
+    (source,) = loader.sources_used_by([loader.pin("work/train.py:f")]).values()
+    assert list(source.imports) == ["legacy"]
+
+
+WRAPPER = """
+import importlib
+def locate(name):
+    try:
+        return importlib.import_module(name)
+    except Exception as error:
+        raise LookupError("Error locating target.\\nMore advice") from error
+"""
+
+
+@pytest.mark.parametrize(
+    ("code", "cause"),
+    [("\nSIZE = typo", "NameError"), ("\nSIZE = (", "SyntaxError")],
+)
+def test_an_error_names_the_module_and_the_wrapped_cause(code, cause, monkeypatch):
+    write("site-packages/zoo.py", WRAPPER)
+    monkeypatch.syspath_prepend(Path("site-packages").absolute())
+    write("work/net.py", code)
+    write("work/train.py", PROBLEM.format("import zoo; net = zoo.locate('net')"))
+    expected = f"locating target; caused by {cause}: .* at net.py, line 2: fix"
+    with pytest.raises(ConfigError, match=expected):
+        count_parameters(*read_trials())
+    write("work/train.py", "import net")
+    with pytest.raises(ConfigError, match=f"net.py, line 2, fails with {cause}"):
+        read_trials()
+
+
+def test_a_required_option_is_explained():
+    parser = "argparse.ArgumentParser()"
+    lines = f"import argparse; p = {parser}; p.add_argument('data'); p.parse_args()"
+    write("work/train.py", lines)
+    with pytest.raises(ConfigError, match=r"line 1, .* gets no command-line options"):
+        read_trials()
+
+
 def test_a_module_that_the_session_has_imported_is_in_the_id(monkeypatch):
     write("work/train.py", PROBLEM.format(BY_NAME))
     write("editable/zoo/net.py", "from zoo.size import SIZE")
