@@ -16,6 +16,7 @@ results never calls these functions.
 import hashlib
 import importlib
 import importlib.util
+import os
 import re
 import sys
 import traceback
@@ -351,6 +352,8 @@ def _read_file_source(location: str, folder: Path | None) -> PluginSource:
     path = Path(location).expanduser()
     candidates = [folder / path] if folder else []
     for candidate in (*candidates, path):
+        if frozen := _frozen_sources.get(os.path.realpath(candidate)):
+            return frozen  # its file may be gone
         if candidate.is_file():
             absolute = candidate.resolve()
             return PluginSource(str(absolute), _read_source_text(str(absolute)))

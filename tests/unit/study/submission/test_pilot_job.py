@@ -91,6 +91,15 @@ def test_edits_change_no_job_of_the_chain(slurm):
     assert command.line.startswith("dsgd-bench submit study.toml --machine machine.")
 
 
+def test_a_tuned_study_finds_the_submitted_plugin_without_its_file(slurm):
+    slurm.submit()
+    (folder,) = list_jobs(slurm)
+    submitted = loader.pin("mine.py:mine")
+    Path("mine.py").unlink()
+    with pilot_job.restore(folder):
+        assert loader.pin(loader.reference_to(submitted)) == submitted
+
+
 def test_the_job_keeps_the_device_that_submit_has_chosen(slurm, monkeypatch):
     slurm.submit()
     monkeypatch.setattr(
