@@ -26,7 +26,7 @@ DDP_HOOK = (
 """The lines that give DDP 16-bit messages; its bfloat16 hook needs NCCL."""
 
 DIFFERENCES_FROM_DDP = (
-    "# Pass the model without a DDP wrapper, and clip with max_grad_norm=.",
+    "# Pass the model without DDP. To clip gradients, pass max_grad_norm.",
     "# For a checkpoint, call optimizer.gather_state_dict() on all ranks.",
 )
 

@@ -110,11 +110,11 @@ def describe_marks(columns: Sequence[Column]) -> str:
     """Return the line below the table: its mark, and which all-reduce is compared."""
     rows = select_rows(columns)
     sentences = []
-    if any(_is_variant(config) for configs in rows.values() for config in configs):
-        sentences.append(f"{VARIANT_MARK} Our variant of the algorithm.")
     is_compared = any(column.verdict.result.is_over_all_reduce for column in columns)
     if is_compared and _has_forms(columns):
-        sentences.append(f"The results use the {name_baseline(columns)}.")
+        sentences.append(f"Results compare with the {name_baseline(columns)}.")
+    if any(_is_variant(config) for configs in rows.values() for config in configs):
+        sentences.append(f"{VARIANT_MARK} marks our variant of an algorithm.")
     if _shows_prediction(columns, rows):
         sentences.append(omitted_rows.EXPLANATION)
     elif any(column.omitted for column in columns):

@@ -32,7 +32,7 @@ TRAFFIC_KEYS = (
 
 
 def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
-    """Return "ethernet-10" or "links of 100 Mbit/s and 25 µs", given trials' settings.
+    """Return the preset or the values of the network, given the trials' settings.
 
     A value that varies between the trials is left out, because a condition names it.
     """
@@ -46,7 +46,7 @@ def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
     if name in PRESETS:
         changed = _list_changed_keys(shared, name)
         if not changed and BANDWIDTH in shared and LATENCY in shared:
-            return name
+            return f"{name} ({format_si(shared[BANDWIDTH], 'bit/s')} per link)"
 
     values = []
     if BANDWIDTH in shared:

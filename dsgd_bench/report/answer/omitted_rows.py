@@ -10,12 +10,12 @@ from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.spec.trial import Trial
 
-REASON = "Forms did not train if probes predict that others are faster."
+REASON = "Forms were skipped if a short speed test predicted that they lose."
 
 EXPLANATION = (
-    "Cells in brackets did not train, because probes predict that others reach the"
-    " target sooner. They show the predicted throughput, with the best all-reduce as"
-    " 100 %."
+    "Brackets mark skipped algorithms, whose speed and usual need for samples predict"
+    " that they lose. Instead of a time, they show the predicted samples per second,"
+    " with the best all-reduce as 100 %."
 )
 
 

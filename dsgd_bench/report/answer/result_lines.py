@@ -130,7 +130,10 @@ def summarize_result(result: Result) -> str:
     if sides is None or result.leader is None:
         return result.outcome.value
     verb = "wins" if result.winner else "is ahead"
-    return f"{name_side(sides.faster, result)} {verb}"
+    text = f"{name_side(sides.faster, result)} {verb}"
+    if result.rival_leads and (close := [x.name for x in result.close_rivals]):
+        text += f", {join_names(close)} {'is' if len(close) == 1 else 'are'} close"
+    return text
 
 
 def find_cause(sides: Sides) -> str:

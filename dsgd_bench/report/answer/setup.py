@@ -98,20 +98,20 @@ def describe_method(columns: Sequence[Column]) -> str:
 
     if estimates:
         seeds = format_range([str(result.seeds) for result in estimates])
-        speeds = "simulated speeds" if is_simulated else "speeds measured here"
-        subject = "One run can be lucky, so the results"
+        speeds = "simulated speeds" if is_simulated else "measured speeds"
+        subject = "One run can be lucky. The results below"
         if any(x.basis is not Basis.SIMULATED_SEEDS and x.speedup for x in compared):
-            subject = "Unless they name their runs, the results"
+            subject = "Results that name no runs"
         text = (
-            f"{subject} combine the {speeds} with the samples needed in {seeds}"
-            " simulated seeds."
+            f"{subject} use the {speeds}, but average the samples needed over"
+            f" {seeds} simulated seeds."
         )
     elif is_simulated:
         text = "The training is real, but all times are simulated, not measured."
     else:
         text = "The results come from measured runs, without any simulation."
     if any(result.interval for result in compared):
-        text += " Parentheses give 95 % intervals."
+        text += " The intervals have 95 % confidence."
     return text
 
 
@@ -147,7 +147,7 @@ def _name_problem(config: ConfigSummary) -> str:
         name += f" ({model_bytes // itemsize:,} parameters)"
     if workload := settings.get("problem.workload"):  # it ignores problem.data
         function = str(workload).partition("@")[0].rpartition(":")[2]
-        return f"{name} from the workload {function}"
+        return f"{name} from {function}()"
     data = _name_data(settings)
     return f"{name} on {data}" if data else name
 
@@ -168,7 +168,7 @@ def _describe_tuning(rows: Sequence[ConfigSummary]) -> str:
     if all(row.group.tuning for row in rows):
         return ""
     if all(row.has_searched_rate for row in rows):
-        return "The learning rates of the trained rows were searched."
+        return "Each trained algorithm had its learning rate tuned."
     if any(row.has_searched_rate for row in rows):
         return "The learning rates are only partly tuned."
     if all(row.has_pilot_rate for row in rows):
@@ -194,7 +194,7 @@ def _describe_gradients(rows: Sequence[ConfigSummary]) -> str:
         if mode == "measured":
             clauses.append("trains with measured gradient times")
         elif _is_simulated(rows):
-            clauses.append(f"takes {times} per simulated gradient")
+            clauses.append(f"is assumed to take {times} per gradient")
         else:
             clauses.append(f"sleeps to take {times} per gradient")
     return join_names(clauses, "or")
@@ -218,10 +218,10 @@ def _describe_padding(rows: Sequence[ConfigSummary], *, is_partial: bool) -> str
     if not models:
         return ""
     sizes = map(format_count, sorted({model.parameters for model in models}))
-    imitation = f"imitates {join_names(list(sizes), 'or')} parameters"
+    imitation = f"sends {join_names(list(sizes), 'or')} parameters"
     seconds = {model.gradient_seconds for model in models}
     if is_partial and all(seconds):
-        imitation += f" and {_format_times(seconds)}"
+        imitation += f" and takes {_format_times(seconds)}"
 
     rates = {model.bandwidth for model in models}
     is_throttled = all(model.is_throttled for model in models)
@@ -234,7 +234,7 @@ def _describe_padding(rows: Sequence[ConfigSummary], *, is_partial: bool) -> str
     elif is_partial:
         place = "With large messages"
     else:
-        return f"It {imitation}."
+        return f"To imitate a larger model, it {imitation}."
     return f"{place}, it {imitation}."
 
 

@@ -61,7 +61,7 @@ def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
                 note = Note(LABEL, "\n".join(lines), is_code=True)
                 (brief if is_brief else further).append(note)
     if brief and further:
-        brief.append(Note("", "The page's details have this code for the other rows."))
+        brief.append(Note("", "report.html also has the code of the other results."))
     return brief, further
 
 

@@ -54,8 +54,8 @@ def format_code(run: RunMetrics, training: AppliedTraining) -> list[str]:
         lines += format_comment(f"The gradients ran with the precision {precision}.")
     if window := trial.factors.get("measure.average_window"):
         lines += [
-            "# The loss was that of a running average. After each step t:",
-            f"# average += (weights - average) / (1 + {window:g} * t)",
+            "# To get the reported loss, evaluate a running average of the weights.",
+            f"# After step t: average += (weights - average) / (1 + {window:g} * t)",
         ]
     return lines
 

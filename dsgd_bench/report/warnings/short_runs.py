@@ -28,15 +28,17 @@ def short_run_caveat(rankings: Sequence[Sequence[ConfigSummary]]) -> str:
         min_steps = MIN_PERIODS if is_diluted else MIN_STEPS
         if steps < max(min_steps, MIN_PERIODS * _period(rarest)):
             count = max(1, int(steps))
-            reason = f"{baseline.name} needs only {pluralize(count, 'step')}"
+            reason = (
+                f"this one takes only {pluralize(count, 'step')} of {baseline.name}"
+            )
             if steps >= min_steps:
                 reason += f", fewer than {MIN_PERIODS} periods of {rarest.name}"
             short.append((steps, reason))
     if not short:
         return ""
     return (
-        f"The ranking may not hold for long training: {min(short)[1]} (see dsgd-bench"
-        " efficiency)."
+        f"The ranking may not hold for long training, because {min(short)[1]} (see"
+        " dsgd-bench efficiency)."
     )
 
 

@@ -146,13 +146,13 @@ def test_every_condition_has_its_released_estimate(sweep):
     "words",
     [
         "to reach loss \N{LESS-THAN OR EQUAL TO} 1.8, simulated once on 4 nodes",
-        "(2,410 parameters) on digits takes 4 ms per simulated gradient",
+        "(2,410 parameters) on digits is assumed to take 4 ms per gradient",
         "With random delays, DASGD is about 1.4 times as fast as all-reduce.",
         "random delays DASGD is 1.36 (",
         "slower 0.177 0.0571 0.0747 0.0600 0.192 0.192",
         "random delays 0.0821 0.0821 0.0920 0.0768 0.0820 0.0948",
         "large messages not run 0.113 0.148* 0.157 0.144 0.113",
-        "it imitates 2.56M parameters",
+        "it sends 2.56M parameters",
         "All-reduce was told the slow rank",
     ],
 )

@@ -26,7 +26,7 @@ NAME = "why"
 
 PARTS = {
     "baseline_compute": (
-        "gradients that {} also needs",
+        "gradients on as many samples as {}",
         style.CATEGORY_COLORS["compute"],
     ),
     "extra_samples": ("gradients on extra samples", "#7fa6e0"),
@@ -240,7 +240,7 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
     place = ", ".join(filter(None, (column.phrase, size if has_sizes else ""))) or size
     text = result_lines.summarize_result(result)
     if result.basis is Basis.SIMULATED_SEEDS:  # the bars of one run may disagree
-        text += f" over {result.seeds} seeds"
+        text = f"on {result.seeds} seeds: {text}"
     text = textwrap.fill(text, TITLE_CHARACTERS)
     axes.annotate(
         text,

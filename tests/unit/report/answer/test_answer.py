@@ -451,7 +451,7 @@ def test_the_shipped_sweep_has_one_column_per_algorithm_and_shows_its_best_form(
         *("colocated OD-SGD*", "SGP"),
     ]
     assert [cell.endswith("*") for cell in rows["AD-PSGD"]] == [*[False] * 4, True]
-    assert overview.footnote.startswith("* Our variant")
+    assert "* marks our variant" in overview.footnote
     assert len(overview.full_table.cells) == 8
     assert list_lines(overview)[-1].startswith(
         "large messages | In one run, SGP was 4.00 times as fast as all-reduce"
@@ -461,7 +461,7 @@ def test_the_shipped_sweep_has_one_column_per_algorithm_and_shows_its_best_form(
     assert trained.startswith(
         "A perceptron on digits sleeps to take 4 ms per gradient."
     )
-    assert trained.endswith("it imitates 2.56M parameters and 8.7 ms.")
+    assert trained.endswith("it sends 2.56M parameters and takes 8.7 ms.")
 
 
 @pytest.mark.parametrize("is_large", [False, True])
@@ -541,10 +541,10 @@ def test_the_default_answer_decides_both_speedups_in_36_lines():
     assert max(map(len, text.splitlines())) <= 80
     words = " ".join(text.split())
     assert words.startswith("With random delays or slow links, AD-PSGD is about 1.")
-    assert "speeds measured here with the samples needed in 32 simulated seeds" in words
+    assert "measured speeds, but average the samples needed over 32 simulated" in words
     assert "random delays AD-PSGD is 1." in words
     assert "slow links AD-PSGD is 1." in words
-    assert "With links throttled to 2.5 Gbit/s, it imitates 2.56M parameters" in words
+    assert "With links throttled to 2.5 Gbit/s, it sends 2.56M parameters" in words
     assert "All-reduce was told the slow rank" in words
     assert "--confirm" not in words
 
@@ -554,7 +554,7 @@ def test_a_workload_is_named_instead_of_the_default_data():
     factors["problem.data"] = "digits"
     rows = (on_nodes(2, make_runs(x, 1.0), **factors) for x in ("sgp", "adpsgd"))
     trained = note(answer(*rows), "Trained")
-    assert trained.startswith("A PyTorch model from the workload make")
+    assert trained.startswith("A PyTorch model from make()")
     assert "digits" not in trained
 
 

@@ -18,7 +18,7 @@ def describe(**network):
 
 @pytest.mark.parametrize("name", PRESETS)
 def test_an_unchanged_preset_keeps_its_name(name):
-    assert describe(preset=name, seed=3) == name
+    assert describe(preset=name, seed=3).startswith(f"{name} (")
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ def test_an_omitted_row_has_its_throughput_and_a_reason_but_no_scaling():
     times = list_times(overview)
     assert times["AD-PSGD"] == ["2.00", "[90 %]"]
     assert times["DASGD"] == ["[52 %]", "[52 %]"]
-    assert "Cells in brackets did not train, because probes" in overview.footnote
+    assert "Brackets mark skipped algorithms, whose speed" in overview.footnote
     assert "all-reduce sped up 2.0" in note(overview, "Scaling")
     assert ", SGP 2.0" in note(overview, "Scaling")
     assert "--tune" not in note(overview, "Next")

@@ -262,13 +262,13 @@ def test_only_measured_equality_is_a_tie(seconds, tuned, certainty):
 @pytest.mark.parametrize(
     ("baseline", "steps", "winner", "settings", "expected"),
     [
-        ("allreduce", 499, "diloco", {}, "499 steps, fewer than 10 periods of DiLoCo"),
+        ("allreduce", 499, "diloco", {}, "all-reduce, fewer than 10 periods of DiLoCo"),
         ("allreduce", 500, "diloco", {}, ""),  # its default period is 50
-        ("allreduce", 99, "adpsgd", {}, "all-reduce needs only 99 steps (see"),
+        ("allreduce", 99, "adpsgd", {}, "only 99 steps of all-reduce (see"),
         ("allreduce", 100, "localsgd", {"every": 10}, ""),
         ("allreduce", 109, "localsgd", {"every": 11}, "10 periods of Local SGD"),
         ("allreduce", 150, "dasgd", {"every": 16}, "10 periods of DASGD"),
-        ("dpsgd", 5000, "adpsgd", {}, "AD-PSGD needs only 20 steps"),  # no baseline
+        ("dpsgd", 5000, "adpsgd", {}, "only 20 steps of AD-PSGD"),  # no baseline
     ],
 )
 def test_short_runs_are_flagged(baseline, steps, winner, settings, expected):
