@@ -250,8 +250,10 @@ def _explain_unresolved_lead(result: Result) -> str:
 def _describe_certainty(result: Result) -> str:
     """Return whether a lead in runs is significant, or what would decide it."""
     has_forms = bool(result.rival and "protocol" in result.rival.trial.factors)
-    if result.is_provisional and has_forms and result.remedy is not Remedy.CONFIRM:
-        # Only with this option does --confirm test a condition without a lead.
+    is_withheld = result.outcome is Outcome.NO_WINNER
+    has_lead = result.remedy is Remedy.CONFIRM and not is_withheld
+    if result.is_provisional and has_forms and not has_lead:
+        # Only this option searches the rates, and confirms a condition without a lead.
         return "To decide, use --contenders --confirm."
     if result.remedy:
         return f"To decide, {REMEDY_WORDS[result.remedy].format(result.repeats)}."

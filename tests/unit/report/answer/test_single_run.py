@@ -93,3 +93,11 @@ def test_a_sweep_is_led_to_contenders_and_not_to_tuning(origin, lost):
     assert "--contenders --confirm" in advice
     assert "--tune" not in advice  # which rejects --contenders
     assert ("without the written" in advice) == (origin == "written")
+
+
+@pytest.mark.parametrize(
+    ("samples", "options"), [(1.25, "--confirm"), (2.0, "--contenders --confirm")]
+)
+def test_a_withheld_winner_needs_the_searches(samples, options):
+    rows = [on_nodes(4, runs, protocol=2) for runs in make_pair(samples)]
+    assert result_of(answer(*rows)).endswith(f"To decide, use {options}.")
