@@ -209,7 +209,7 @@ def _format_command(
     command, *words = arguments.command_words
     if command == "plan":
         command = "submit" if machine.batch else "run"
-    kept = []
+    kept: list[str] = []
     while words:
         word = _expand_abbreviation(words.pop(0))
         option = [word, words.pop(0)] if word in VALUE_OPTIONS else [word]
