@@ -133,6 +133,14 @@ def test_sets_the_thread_count_for_every_blas_library(host, family):
     assert env["PYTHONIOENCODING"] == "utf-8"
 
 
+@pytest.mark.parametrize("name", launch.BINDING_VARIABLES)
+def test_unbound_ranks_get_an_openmp_binding_only_from_the_machine_file(host, name):
+    _, python = host("mpich")
+    assert name not in launch.launcher_environment(2, Machine(), python, {name: "0"})
+    machine = Machine(env={name: "0"})
+    assert launch.launcher_environment(2, machine, python, {})[name] == "0"
+
+
 @pytest.mark.parametrize(
     ("family", "setting"),
     [
