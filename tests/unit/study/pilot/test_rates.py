@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,14 +19,17 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study.pilot import (
     baseline,
+    calibration,
     derived_searches,
     other_searches,
     rate_search,
+    record,
     rules,
     workload_search,
     workload_table,
 )
 from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.study.stacked.grid_search import Outcome
 
@@ -416,3 +420,55 @@ def test_a_stored_curve_counts_the_samples_of_all_workers(
     )
     curve = rate_search.read_curve(trial, None, 100)
     assert (curve.crossing, curve.error) == pytest.approx((15 * 4 * workers / 100, 0.1))
+
+
+def test_a_shared_rate_can_be_below_the_coarse_ones():
+    def final_loss(lr, length, _seed):
+        return 1.0 if length == 1 else 2 + abs(math.log2(lr) + 20) / 10
+
+    assert choose_shared_rate(train_with(final_loss)) == 2.0**-21
+
+
+def test_an_added_algorithm_starts_below_all_reduce_with_a_larger_budget(reference):
+    trial = structs.replace(reference, algorithm=AlgorithmSpec("dpsgd"))
+    search = other_searches._guess_added_search(trial, [make_search(lr=2.0)])
+    assert (search.kind, search.lr, search.budget) == ("dpsgd", 0.7 * 2, 1.5 * 20)
+
+
+@pytest.mark.parametrize(("needed", "budgets"), [(10, [30]), (40, [30, 80])])
+def test_an_added_algorithm_that_misses_gets_four_times_all_reduces_budget(
+    reference, needed, budgets, monkeypatch
+):
+    tried = set()
+
+    def train(trial, settings, **_):
+        tried.add(trial.budget.epochs)
+        return [make_curve(needed, trial.budget.epochs) for _ in settings]
+
+    monkeypatch.setattr(other_searches, "train", train)
+    monkeypatch.setattr(other_searches, "check_mixing", lambda *_: False)
+    search = make_search("dpsgd", budget=1.5 * 20, protocol="added")
+    other_searches.SearchTask(PilotRuns(reference), search, reference).run()
+    assert sorted(tried) == budgets
+
+
+def test_a_record_keeps_the_first_search_of_each_global_batch(tmp_path):
+    path = tmp_path / "search.json"
+    for ranks, lr in (8, 1.0), (16, 2.0), (8, 3.0):
+        search = make_search(ranks=ranks, lr=lr)
+        task = SimpleNamespace(search=search, path=path, run=lambda found=search: found)
+        calibration._settle(task, PilotSetup(tmp_path))
+    assert [(x.ranks, x.lr) for x in record.read(path).searches] == [(8, 1), (16, 2)]
+
+
+@pytest.mark.parametrize(("accumulation", "batch"), [(4, 8), (96, 192), (97, 2)])
+def test_a_simulated_search_has_its_batch_and_its_transfer_ratio(
+    reference, accumulation, batch
+):
+    """Batches of 2 are merged while 8 of them fit the 1,536 samples."""
+    search = make_search("sgp", accumulation=accumulation, transfer_ratio=3.0)
+    trial = PilotRuns(reference).build_from_search(search, AlgorithmSpec("sgp"))
+    assert (trial.problem.batch, trial.step_batch) == (batch, 2 * accumulation)
+    gradient = trial.compute.seconds * 2 / batch
+    transfer = 8 * trial.network.wire_bytes / trial.network.inter_node.bandwidth
+    assert (gradient, transfer) == pytest.approx((0.004, 3 * 0.004))

@@ -126,3 +126,14 @@ def test_the_target_is_the_median_loss_unless_a_seed_would_miss_it(
         Curve(epochs, [11, 9, 8.0, 7, 7, slowest, 2, 1]),
     ]
     assert baseline.choose_target(curves, 2.0, floor) == pytest.approx(target)
+
+
+def test_a_shared_target_is_not_met_early_by_any_seed():
+    short = [make_curve({0: 11.0, 1: 6.0})]
+    full = [make_curve({0: 11.0, 0.16: early, 1: 1.0}) for early in (5.0, 3.0, 4.0)]
+    assert rules._choose_target(short, full) == 3.0
+
+
+def test_a_task_is_doubted_only_if_every_seed_is_soon_near_zero():
+    curves = [make_curve({0: 2.0, 0.2: loss, 1: loss}) for loss in (0.0, 0.5)]
+    assert not rules.doubt_task(curves, math.inf)

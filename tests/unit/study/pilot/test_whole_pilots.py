@@ -9,15 +9,20 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_study
+from dsgd_bench.config.cells import resolve
+from dsgd_bench.spec.trial import BudgetSpec
+from dsgd_bench.study.durations import STOPPED_BUDGET
 from dsgd_bench.study.pilot import (
     baseline,
     calibration,
+    duration,
     rate_search,
     revisions,
+    rules,
     target_steps,
     workload_search,
 )
-from dsgd_bench.study.pilot.runs import PilotRuns, list_references
+from dsgd_bench.study.pilot.runs import PilotRuns, _read_curve, list_references
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve
@@ -178,3 +183,54 @@ def test_a_stored_run_counts_the_samples_of_all_workers(tmp_path):
     path = synthetic.save(trace, tmp_path) / "trace.h5"
     curve = rate_search.read_curve(trace.trial, path, 640)
     assert (curve.epochs, curve.crossing) == ([0, 1, 2], 1.5)
+
+
+def test_the_curve_of_a_shared_rate_is_read_in_fractions_of_its_steps():
+    trial = structs.replace(synthetic.make_trial(), budget=BudgetSpec(steps=40))
+    variables = {
+        "copy_steps": np.array([[0, 10, 30, 40]]),
+        "loss_of_mean": np.array([2.0, 0.6, 0.4, 0.3]),
+        "accuracy_of_mean": np.zeros(4),
+    }
+    curve = _read_curve(trial, variables)  # the target is 0.5
+    assert (list(curve.progress), curve.reached_at) == ([0, 0.25, 0.75, 1], 0.75)
+
+
+def test_several_problems_share_the_lowest_rate_and_the_easiest_target(
+    study, reference, tmp_path, monkeypatch
+):
+    choices = [rules.Choice(0.2, 0.7, 4, is_on_plateau=True), rules.Choice(0.1, 0.5)]
+    monkeypatch.setattr(calibration, "_choose", lambda *_: choices.pop())
+    monkeypatch.setattr(calibration, "_announce_start", lambda *_, **__: None)
+    pilots = [
+        PilotRuns(structs.replace(reference, budget=BudgetSpec(samples=samples)))
+        for samples in (100, 300)
+    ]
+    chosen = calibration._choose_for_all(study, pilots, PilotSetup(tmp_path))
+    assert (chosen.lr, chosen.target_loss, chosen.samples) == (0.1, 0.7, 4 * 300)
+    assert chosen.is_on_plateau
+
+
+def test_a_table_gets_the_loss_after_the_written_steps(monkeypatch):
+    monkeypatch.setattr(stacked_runs, "train", lambda *x, **_: train(*x, best_lr=0.25))
+    monkeypatch.setattr(baseline, "BATCH_FACTORS", (1,))
+    study = read_study("sweep", [*STUDY, "study.ranks=8", "tune.target_steps=100"])
+    runs = PilotRuns(list_references(study)[0], tables=study.tables)
+    assert baseline.search_baseline(runs, has_budget=False).target == 900
+
+
+def test_the_forecast_has_the_runs_of_a_workloads_pilot(reference):
+    """There are 8 coarse rates, 3 more near the best, 4 seeds and a search of 4."""
+    planned = duration._list_first_runs(PilotRuns(reference))
+    steps = [count_steps(run.budget.epochs) for run in planned]
+    search = [STOPPED_BUDGET * 384, *[1.1 * 160] * 3]
+    assert steps == pytest.approx([160] * 11 + [384] * 4 + search)
+
+
+@pytest.mark.parametrize(
+    ("keys", "short", "full"),
+    [([], 0, 3), ([resolve.TARGET], 4, 4), ([resolve.TARGET, resolve.LR], 19, 6)],
+)
+def test_the_forecast_has_the_runs_of_a_shared_rate(reference, keys, short, full):
+    planned = duration._list_shared_runs(PilotRuns(reference), keys)
+    assert [run.budget.steps for run in planned] == [96] * short + [384] * full
