@@ -9,6 +9,8 @@ from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.confirmation import (
     NEW_SEEDS,
     choose_pair,
+    find_confirmations,
+    find_standing,
     outvote_first_misses,
 )
 from dsgd_bench.analysis.decision.ranking import decide_conditions
@@ -17,7 +19,9 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.api.confirming_trials import read_searched_samples
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells import protocols
+from dsgd_bench.spec.trial import BudgetSpec, FormChoice, FormOption, OptimizerSpec
 from dsgd_bench.trace.command_record import StoredConfirmations
+from tests.support.runs.known_runs import add_seeds, change
 from tests.support.runs.report_verdicts import (
     make_runs,
     single_verdict,
@@ -291,3 +295,31 @@ def test_a_confirmation_is_incomplete_while_one_row_lacks_a_seed():
 def test_a_row_that_was_passed_over_counts_again_with_seven_runs(runs, stands):
     verdict = confirm(allreduce=[1.9] * runs)
     assert verdict.confirmations[0].is_superseded != stands
+
+
+@pytest.mark.parametrize(
+    ("has_seeds", "runs", "stands"),
+    [(True, 1, True), (False, 1, False), (True, NEW_SEEDS, False)],
+)
+def test_a_faster_new_row_needs_six_runs_if_simulated_seeds_chose_the_pair(
+    has_seeds, runs, stands
+):
+    leader, baseline, *_ = make_rows()
+    added = make_runs("dpsgd", *[0.5] * runs)
+    if has_seeds:
+        added = add_seeds(added)
+    configs = compare_configs(group_runs(add_seeds(leader) + baseline + added))
+    stored = store_confirmation("adpsgd", "allreduce-bucketed", ["allreduce-bucketed"])
+    assert bool(find_standing(configs, find_confirmations(configs, stored))) == stands
+
+
+def test_the_control_does_not_overtake_a_confirmed_row():
+    assert confirm(independent=[0.1]).has_confirmation
+
+
+def test_one_contender_makes_a_condition_tested_without_a_lead():
+    option = FormOption(1, OptimizerSpec(), BudgetSpec())
+    choice = FormChoice((option,), ("float32",), role="required")
+    runs = change(make_runs("sgp", 1.0), "trial", choice=choice)
+    runs += make_runs("allreduce", 1.05)
+    assert choose_pair(compare_configs(group_runs(runs))).leader.name == "SGP"

@@ -4,7 +4,7 @@ from math import exp, hypot, log, sqrt
 
 import pytest
 
-from dsgd_bench.analysis.decision.estimate import list_candidates
+from dsgd_bench.analysis.decision.estimate import _count_epochs, list_candidates
 from tests.support.runs.known_runs import (
     add_seeds,
     change,
@@ -264,3 +264,19 @@ def test_the_simulated_rows_are_near_the_best_form_of_all_reduce():
     rows = [measured_row(kind, 1 / seconds) for kind, seconds in times.items()]
     candidates = list_candidates(single_verdict(*rows).configs)
     assert {row.algorithm for row in candidates} == times.keys() - {"dasgd"}
+
+
+def test_the_untold_speedup_is_that_of_the_seeds():
+    told = simulated_row("allreduce-balanced", 0.5)
+    result = single_verdict(
+        simulated_row("sgp", 0.5, 1.0),
+        change(told, "trial", settings={"drop_stragglers": True}),
+        add_seeds(measured_row("allreduce", 0.25), 1.05),
+    ).result
+    assert result.basis == "simulated seeds"
+    assert result.untold_speedup == pytest.approx(2 * 1.05)
+
+
+def test_a_miss_counts_the_epochs_of_its_whole_run():
+    (missed,) = change(make_runs("sgp", None), "times", per_epoch=2.0)  # for 50 s
+    assert _count_epochs(missed) == 25

@@ -389,3 +389,29 @@ def test_one_crash_among_unreadable_runs_is_a_failure():
     (crashed,) = make_runs("sgp", "crashed")
     unreadable = change(make_runs("allreduce", "crashed"), status="unreadable")
     assert decide([crashed], unreadable).no_winner is NoWinner.FAILED
+
+
+def test_a_disturbed_probe_is_a_doubt_only_if_its_worst_fault_could_win():
+    winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
+    faults = [ProbeFault(None, "was disturbed", 0.9), ProbeFault(None, "failed")]
+    for count, doubts in (1, []), (2, [DoubtKind.FAULTY_PROBES]):
+        verdict = decide(
+            winner, loser, probe_faults={loser[0].trial.id: faults[:count]}
+        )
+        assert list_doubts(verdict) == doubts
+
+
+def test_one_open_lead_asks_for_the_repeats_of_the_row_with_the_fewest():
+    result = decide(
+        make_runs("allreduce", *[1.0] * 16),
+        make_runs("sgp", *[0.9, 3.0] * 6),
+        make_runs("dasgd", *[9.0] * 16),
+    ).result
+    assert (result.remedy, result.repeats) == ("repeats", 15)
+
+
+def test_a_verdict_is_tuned_only_if_every_row_is():
+    search = search_record({"optimizer.lr": 0.1})
+    tuned = change(make_runs("sgp", 1.0), "trial", tuning=search)
+    assert decide(tuned).tuned
+    assert not decide(tuned, make_runs("allreduce", 2.0)).tuned

@@ -476,3 +476,26 @@ def test_large_messages_need_a_link_from_two_ranks_on(ranks, nodes, rate, warns)
         bool(warn("no-network", change(runs, "trial", ranks=ranks, nodes=nodes)))
         == warns
     )
+
+
+def test_a_warning_about_several_runs_gives_the_worst_one():
+    rows = []
+    for kind, scale in ("sgp", 1), ("dasgd", 3), ("allreduce", 2):
+        runs = with_settings(make_runs(kind, None), {"slowdown.links.bandwidth": 1e10})
+        runs = change(runs, "times", loading_fraction=0.2 * scale, loading_per_step=1.0)
+        runs = change(runs, "quality", loss_error=0.1 * scale)
+        runs = change(runs, "trial", ranks=4 * scale, nodes=2)
+        rows.append(with_origin(runs, planned_nodes=4, links={"rate": 6e9 / scale}))
+    assert read_numbers(warn("loading", *rows)) == [3, 3, 60]
+    assert read_numbers(warn("doubtful-target", *rows))[:4] == [3, 3, 2, 0.3]
+    assert read_numbers(warn("misplaced-ranks", *rows)) == [12, 2, 4]
+    assert read_numbers(warn("unreached-rate", *rows)) == [10, 2]
+
+
+def test_the_reference_batch_counts_groups_and_accumulation():
+    rows = []
+    for size in 4, 16:
+        runs = with_settings(one_run("allreduce", steps=1000), {"ranks": size})
+        runs = with_settings(runs, {"compute.accumulation": 3})
+        rows.append(change(runs, "trial", ranks=size, nodes=size, ranks_per_worker=2))
+    assert read_numbers(warn("unscaled-rate", *rows)) == [4, 16, 4 * 3 * 32]

@@ -10,12 +10,14 @@ from msgspec import structs
 
 from dsgd_bench.config import read_study
 from dsgd_bench.config.cells.protocols import Search
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
     MeasureSpec,
     OptimizerSpec,
     ScheduleSpec,
+    Study,
 )
 from dsgd_bench.study.pilot import (
     baseline,
@@ -472,3 +474,18 @@ def test_a_simulated_search_has_its_batch_and_its_transfer_ratio(
     gradient = trial.compute.seconds * 2 / batch
     transfer = 8 * trial.network.wire_bytes / trial.network.inter_node.bandwidth
     assert (gradient, transfer) == pytest.approx((0.004, 3 * 0.004))
+
+
+def test_a_workloads_added_algorithm_starts_like_that_of_a_table():
+    search = workload_table._start_added_search(make_search(lr=2.0), "settings")
+    assert (search.lr, search.budget) == (0.7 * 2, 1.5 * 20)
+
+
+@pytest.mark.parametrize(("max_ranks", "ranks"), [(0, 8), (4, 4), (16, 8)])
+def test_a_pilot_on_mpi_has_the_largest_size_that_runs(
+    reference, max_ranks, ranks, tmp_path
+):
+    trials = structs.replace(reference, ranks=2), structs.replace(reference, ranks=8)
+    study = Study("toy", tmp_path, trials, tables={"tune": {"backend": "mpi"}})
+    setup = PilotSetup(tmp_path, Machine(), max_ranks=max_ranks)
+    assert setup.open_store(study).ranks == ranks
