@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from dsgd_bench.cli.applied_rates import CONTENDERS_NOTE
 from dsgd_bench.cli.job_costs import format_hours
 from dsgd_bench.config import select_ranks
 from dsgd_bench.config.cells import forms
@@ -192,11 +193,14 @@ def _advise(
     except ConfigError:  # as with zipped sizes
         return []
     total = _describe_total(cost.total(confirms=arguments.confirm), unit)
-    return [
+    lines = [
         f"training only the rows that could win takes {total}:",
         f"    {_format_command(arguments, machine, options, replaced)}",
         *_describe_parts(cost, unit, confirms=arguments.confirm),
     ]
+    if any(trial.origins.get("rate") == "written" for trial in study.trials):
+        lines.append(f"    {CONTENDERS_NOTE}")
+    return lines
 
 
 def _format_command(

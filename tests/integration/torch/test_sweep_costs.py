@@ -101,3 +101,4 @@ def test_run_advises_once_before_anything_trains(written, monkeypatch, capsys):
     output = capsys.readouterr().err
     assert output.count(f"dsgd-bench {' '.join(line.split())} --contenders") == 1
     assert "To shorten this" not in output
+    assert ("remove these keys" in output) == bool(written)
