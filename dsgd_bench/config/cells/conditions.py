@@ -20,6 +20,9 @@ To add a condition to the sweep:
    that run: its checksum in ``tests/unit/cli/test_sweep_trials.py``, and its lines in
    ``tests/unit/report/answer/``. Then mark the published answers as due; see
    ``results/README.md``.
+6. Run ``tests/integration/compat/test_column_positions.py``. A setting that only the
+   new condition varies gets a column before ``printed``, which must not move: list it
+   under ``APPENDED`` in `report.export.setting_columns`.
 """
 
 import math

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import tomllib
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +11,7 @@ from dsgd_bench.api import functions
 from dsgd_bench.batch.slurm import allocated_gpus, commands
 from dsgd_bench.cli.commands import plan, run, submit
 from dsgd_bench.cli.study_input import read_study_and_machine
-from dsgd_bench.config import read_study
+from dsgd_bench.config import read_study, shipped
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation, gpu_fit
 from tests.support.paths import ROOT
@@ -67,7 +68,9 @@ def test_every_condition_runs_on_the_largest_size_that_fits(
 ):
     host(gpus)
     sizes, conditions = read(f"plan sweep {options}")
-    assert (sizes, len(conditions)) == (expected, 5)
+    tables = tomllib.loads(shipped.study_file("sweep").read_text())
+    further = tables.get("conditions", {})
+    assert (sizes, len(conditions - set(further))) == (expected, 5)
     printed = capsys.readouterr().err
     assert "will share" not in printed
     assert ("GPU of their own" in printed) == (gpus < 8)

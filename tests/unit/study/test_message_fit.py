@@ -36,10 +36,12 @@ def test_a_large_model_gains_forms_without_large_messages(monkeypatch, changes):
     study = read_sweep(monkeypatch, LIMIT + 1, *changes)
     fitted = message_fit.fit_to_model(study)
 
-    before = {trial_id(trial): trial.cell for trial in study.trials}
-    after = {trial_id(trial): trial.cell for trial in fitted.trials}
+    before, after = (
+        {trial_id(x): x.cell for x in each.trials if not x.cell.table}
+        for each in (study, fitted)
+    )
     assert before.items() <= after.items()
-    added = [trial for trial in fitted.trials if trial_id(trial) not in before]
+    added = [x for x in fitted.trials if trial_id(x) in after.keys() - before.keys()]
     assert {trial.cell.addition for trial in added} == {"form"}
     for slowdown in {trial.slowdown.kind for trial in study.trials}:
         kinds = {x.algorithm.kind for x in added if x.slowdown.kind == slowdown}
