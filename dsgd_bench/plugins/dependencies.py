@@ -68,12 +68,16 @@ def find_spec(name: str, path: Sequence[str] | None = None) -> ModuleSpec | None
     `path` is the parent package's, or replaces `sys.path` for a top-level module.
     """
     for finder in sys.meta_path:
-        is_project = type(finder).__module__ == f"{__package__}.project"
-        if hasattr(finder, "find_spec") and not is_project:
+        if hasattr(finder, "find_spec") and not is_project(finder):
             takes_path = finder is PathFinder or "." in name
             if spec := finder.find_spec(name, path if takes_path else None):
                 return spec
     return None
+
+
+def is_project(finder: object) -> bool:
+    """Return whether an entry of `sys.meta_path` is a `project.Project`."""
+    return type(finder).__module__ == f"{__package__}.project"
 
 
 def locate(spec: ModuleSpec | None) -> list[str]:

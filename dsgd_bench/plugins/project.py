@@ -7,34 +7,43 @@ import system finds the modules. Afterwards, the process has its own state again
 A package is *private* if the process itself would import other code under its name, or
 none. Its modules are in `sys.modules` only inside the block, so two plug-ins may each
 have a ``model.py``. They run the source that is stored in the trial, if there is one.
+
+Nothing in `importlib` is replaced. The project is a finder on `sys.meta_path`, and its
+modules get `import_views`. A file that a library loads by its path is noticed only if
+its module, or a function defined in it, is still in memory after the build.
 """
 
 import builtins
+import gc
 import importlib
 import importlib.util
 import linecache
 import os
+import pkgutil
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
 
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import dependencies, reloading
 from dsgd_bench.plugins.dependencies import find_spec, locate
+from dsgd_bench.plugins.import_views import (
+    LOADS_BY_PATH,
+    ProjectLoader,
+    replace_loader,
+    select_view,
+)
 from dsgd_bench.plugins.stored_modules import (
     locate_stored,
     read_stored,
     select_unhashed,
 )
 from dsgd_bench.spec.source import PluginSource
-
-_bootstrap: Any = importlib._bootstrap
-"""Its ``_gcd_import`` gets every call of `importlib.import_module`, also for a module
-that is already loaded, of which no public hook learns."""
 
 
 class LoadedModule(NamedTuple):
@@ -52,8 +61,6 @@ class _ProcessState(NamedTuple):
     argv: list[str]
     folder: str
     modules: dict[str, ModuleType]
-    exec_module: Callable[[SourceFileLoader, ModuleType], None]
-    import_by_name: Callable[..., ModuleType]
 
 
 class Project:
@@ -84,7 +91,9 @@ class Project:
         self._private = self._find_private()
         self._checked: set[tuple[str, int]] = set()
         self._searched: set[str] = set()
+        self._searching: set[str] = set()
         self._modules: dict[str, ModuleType] = {}
+        self._withheld: dict[str, ModuleType] = {}
         folder = dependencies.extra_folder(source.place)
         self._path, self._argv = [str(folder)] if folder else [], [source.place]
         self._builtins = vars(builtins) | {"__import__": self._import_statement}
@@ -113,7 +122,7 @@ class Project:
             self.working_folder = self._folder_after_import
         was_building, self._is_building = self._is_building, True
         try:
-            with self:
+            with self, self._watch_libraries():
                 yield
         finally:
             self._is_building = was_building
@@ -161,21 +170,150 @@ class Project:
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: object = None
     ) -> ModuleSpec | None:
-        """Find a stored module, or leave it to Python; see `sys.meta_path`."""
+        """Find a stored module, or ask Python's finders; see `sys.meta_path`."""
+        if name in self._searching:  # another finder asks all the others
+            return None
         self._has_imported = True
         self._searched.add(name)
+        self._searching.add(name)
+        try:
+            return self._search(name, path)
+        finally:
+            self._searching.discard(name)
+
+    def _search(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
         if path is None and name not in self._private:
             if name in sys.stdlib_module_names:  # a library must not get a profile.py
-                return find_spec(name, self._outer.path)
+                spec = find_spec(name, self._outer.path) or find_spec(name)
+                return self._adopt(spec)
             self._claim(name)
+        if name in self._withheld:
+            file = _read_file(self._withheld[name])
+            return self._adopt(importlib.util.spec_from_file_location(name, file))
+        if parents := [x for x in self._withheld if name.startswith(f"{x}.")]:
+            for parent in parents:  # a namespace package looks up its parent
+                self.prepare_import(parent)
+            importlib.import_module(name.rpartition(".")[0])  # if it was evicted
+        found = find_spec(name, path)
         if name in self._files:
-            found = find_spec(name, path)
-            if found and found.origin and self._overrules_stored(name, found.origin):
-                return found
-            return importlib.util.spec_from_file_location(name, self._files[name])
-        if any(other.startswith(f"{name}.") for other in self._files):
-            return find_spec(name, path) or ModuleSpec(name, None, is_package=True)
-        return None
+            origin = found.origin if found else None
+            if not (origin and self._overrules_stored(name, origin)):
+                found = importlib.util.spec_from_file_location(name, self._files[name])
+        elif not found and any(other.startswith(f"{name}.") for other in self._files):
+            return ModuleSpec(name, None, is_package=True)
+        return self._adopt(found)
+
+    def prepare_import(self, name: str) -> None:
+        """Choose between the project's module and the process's; record the latter."""
+        if name == "__main__":
+            return
+        self._claim(name)
+        module = self._withheld.get(name, sys.modules.get(name))
+        if file := self._find_unrecorded(name, module):
+            self._record(name, file)
+            withheld = self._release()
+            imported = dependencies.user_modules(name, "")
+            reloading.evict_edited(imported)
+            self._withhold(withheld - imported.keys() - {name})
+
+    def load(self, name: str, file: str, module: ModuleType) -> bool:
+        """Record and execute a module; return False to leave the latter to Python."""
+        if not self._is_own(file):
+            return False
+        is_withheld = _read_file(self._withheld.get(name)) == file
+        if is_withheld and sys.modules.get(name) is module:
+            self.prepare_import(name)  # replaces `module` in sys.modules
+            importlib.import_module(name)  # if it was evicted
+            return True
+        path = Path(os.path.realpath(file))
+        is_private = name.partition(".")[0] in self._private
+        is_by_path = name not in self._searched
+        self._record(self._name_by_path(path) if is_by_path else name, file)
+        if not (is_private or is_by_path):
+            reloading.note_loaded(name, path)
+            if not LOADS_BY_PATH.search(dependencies.read_module(path) or ""):
+                return False
+        if path in self._texts:
+            self.execute(module, file, self._texts[path])
+        else:
+            self.execute(module, file, importlib.util.decode_source(path.read_bytes()))
+        return True
+
+    def record_run(self, name: str, file: str, *, is_built: bool = True) -> None:
+        """Record a file that is executed from disk, even if its source is stored.
+
+        Raises
+        ------
+        ConfigError
+            If the file differs from the stored source.
+        """
+        if not file.endswith(".py") or not self._is_own(file):
+            return
+        path = Path(os.path.realpath(file))
+        if path in self._texts and dependencies.read_module(path) != self._texts[path]:
+            raise ConfigError(
+                f"{self.source.place} runs {path}, which has changed since the study "
+                "was read: restore that version, or run the study again"
+            )
+        if path.is_file():
+            key = name if name in self._searched else self._name_by_path(path)
+            self._record(key, file, is_built=is_built)
+
+    @contextmanager
+    def _watch_libraries(self) -> Iterator[None]:
+        """Notice the modules that a library loads for the plug-in, as Hydra does.
+
+        A finder is asked only for modules that are missing from `sys.modules`, so the
+        user's other modules are withheld from there until they are imported.
+        """
+        if self._is_scanned:
+            added = [x for x in self._path if x not in self._outer.path]
+            imported = sys.modules.keys() - sys.stdlib_module_names
+            for info in pkgutil.iter_modules(x for x in added if isinstance(x, str)):
+                if info.name in imported:
+                    self._claim(info.name)
+            self._withhold(sys.modules.keys() - {"__main__", "__mp_main__"})
+        earlier = _find_other_loaders()  # holding them keeps their ids unique
+        try:
+            yield
+        finally:
+            self._release()
+        files = {
+            key: (loader.name, os.fspath(loader.path))
+            for key, loader in _find_other_loaders().items()
+            if key not in earlier and self._is_own(os.fspath(loader.path))
+        }
+        if files:
+            gc.collect()  # the hash must not depend on when garbage is collected
+            in_use = _find_other_loaders()
+            for key, (name, file) in files.items():
+                self.record_run(name, file, is_built=key in in_use)
+
+    def _withhold(self, names: Iterable[str]) -> None:
+        for name in names:
+            is_private = name.partition(".")[0] in self._private
+            if not is_private and self._find_unrecorded(name, sys.modules.get(name)):
+                self._withheld[name] = sys.modules.pop(name)
+
+    def _release(self) -> set[str]:
+        """Put the withheld modules back into `sys.modules`, and return their names."""
+        withheld, self._withheld = self._withheld, {}
+        sys.modules.update(withheld)
+        return set(withheld)
+
+    def _find_unrecorded(self, name: str, module: object) -> str | None:
+        """Return a module's file if it is the user's, and new to the project."""
+        if name in self.loaded or name in (self.source.imports or ()):
+            return None
+        file = _read_file(module)
+        if file == self.source.place:
+            return None
+        return file if file.endswith(".py") and self._is_own(file) else None
+
+    def _adopt(self, spec: ModuleSpec | None) -> ModuleSpec | None:
+        """Let the project load a module, if it is the user's."""
+        is_own = spec and spec.origin and self._is_own(spec.origin)
+        return replace_loader(spec) if is_own else spec
 
     def _is_own(self, file: str) -> bool:
         return dependencies.is_user_file(file, self.source.place)
@@ -189,14 +327,8 @@ class Project:
         return self._name_by_path(Path(os.path.realpath(file))) in self._files
 
     def _replace_state(self) -> None:
-        self._outer = outer = _ProcessState(
-            list(sys.path),
-            sys.argv,
-            _read_working_folder(),
-            {},
-            SourceFileLoader.exec_module,
-            _bootstrap._gcd_import,
-        )
+        outer = _ProcessState(list(sys.path), sys.argv, _read_working_folder(), {})
+        self._outer = outer
         if self.working_folder:
             os.chdir(self.working_folder)
         sys.path[:] = self._path + [x for x in outer.path if x not in self._path]
@@ -204,14 +336,9 @@ class Project:
         self._hide(self._private & sys.modules.keys())
         sys.modules.update(self._modules)
         sys.meta_path.insert(0, self)
-        # Unlike a finder, this also sees files that are loaded by their path.
-        SourceFileLoader.exec_module = lambda x, module: self._load(x, module)  # type: ignore[method-assign, assignment]  # noqa: PLW0108
-        _bootstrap._gcd_import = self._import_by_name
 
     def _restore_state(self) -> None:
         outer = self._outer
-        _bootstrap._gcd_import = outer.import_by_name
-        SourceFileLoader.exec_module = outer.exec_module  # type: ignore[method-assign, assignment]
         sys.meta_path.remove(self)
         if self._has_imported:
             self._modules, self._has_imported = _select_modules(self._private), False
@@ -226,13 +353,20 @@ class Project:
 
     def _hide(self, packages: set[str]) -> None:
         """Take the process's own modules of these names out of `sys.modules`."""
-        for name in _select_modules(packages) if packages else ():
-            self._outer.modules[name] = sys.modules.pop(name)
+        if packages:
+            withheld = self._release()
+            for name in _select_modules(packages):
+                self._outer.modules[name] = sys.modules.pop(name)
+            self._withhold(withheld)
 
     def _find_private(self) -> set[str]:
         """Return the stored packages that the process would not import as they are."""
         private = set()
         for name, file in self._files.items():
+            if name in sys.modules and LOADS_BY_PATH.search(self._texts[file]):
+                loader = getattr(sys.modules[name], "__loader__", None)
+                if not isinstance(loader, ProjectLoader):  # this copy lacks the views
+                    return {other.partition(".")[0] for other in self._files}
             own = dependencies.find_module(name)
             if own is None or dependencies.read_module(own) != self._texts[file]:
                 private.add(name.partition(".")[0])
@@ -247,8 +381,9 @@ class Project:
         own = locate(find_spec(top))
         if top == "dsgd_bench" or not own or not self._is_own(own[0]):
             return
-        if top in sys.modules:
-            other = locate(getattr(sys.modules[top], "__spec__", None))
+        if top in self._withheld or top in sys.modules:
+            module = self._withheld.get(top, sys.modules.get(top))
+            other = locate(getattr(module, "__spec__", None))
         else:
             other = locate(find_spec(top, self._outer.path))
         # A plug-in's file may have the name of a library that it imports.
@@ -266,58 +401,24 @@ class Project:
     ) -> ModuleType:
         with self:
             if not level:
-                self._prepare_import(name)
-            return builtins.__import__(name, scope, local_scope, fromlist or (), level)
-
-    def _import_by_name(
-        self, name: str, package: str | None = None, level: int = 0
-    ) -> ModuleType:
-        absolute = importlib.util.resolve_name("." * level + name, package)
-        if absolute.partition(".")[0] not in sys.stdlib_module_names:
-            self._prepare_import(absolute)
-        return self._outer.import_by_name(name, package, level)
-
-    def _prepare_import(self, name: str) -> None:
-        """Choose between the project's module and the process's; record the latter."""
-        if name == "__main__":
-            return
-        self._claim(name)
-        file = getattr(sys.modules.get(name), "__dict__", {}).get("__file__")
-        if name not in self.loaded and isinstance(file, str) and self._is_own(file):
-            is_known = name in (self.source.imports or ()) or file == self.source.place
-            if not is_known and file.endswith(".py"):
-                self._record(name, file)
-                reloading.evict_edited(dependencies.user_modules(name, ""))
-
-    def _load(self, loader: Any, module: ModuleType) -> None:
-        """Execute a module in place of `SourceFileLoader.exec_module`."""
-        name, file = loader.name, loader.path
-        if not self._is_own(file):
-            self._outer.exec_module(loader, module)
-            return
-        path = Path(os.path.realpath(file))
-        is_private = name.partition(".")[0] in self._private
-        is_by_path = name not in self._searched
-        self._record(self._name_by_path(path) if is_by_path else name, file)
-        if not (is_private or is_by_path):
-            reloading.note_loaded(name, path)
-            self._outer.exec_module(loader, module)
-        elif path in self._texts:
-            self.execute(module, file, self._texts[path])
-        else:
-            self.execute(module, file, importlib.util.decode_source(path.read_bytes()))
+                self.prepare_import(name)
+            module = builtins.__import__(
+                name, scope, local_scope, fromlist or (), level
+            )
+            return select_view(module)
 
     def _name_by_path(self, path: Path) -> str:
         """Return a key for a file that is loaded by its path, under any name."""
         folder = dependencies.extra_folder(self.source.place)
         return f"./{os.path.relpath(path, folder) if folder else path.name}"
 
-    def _record(self, name: str, file: str) -> None:
+    def _record(self, name: str, file: str, *, is_built: bool = True) -> None:
         path = Path(os.path.realpath(file))
         if name in self.loaded and self.loaded[name].path != path:
             name = self._name_by_path(path)  # the plug-in has replaced a module
         sha256 = dependencies.module_hash(path)
-        self.loaded.setdefault(name, LoadedModule(path, sha256, self._is_building))
+        is_built = is_built and self._is_building
+        self.loaded.setdefault(name, LoadedModule(path, sha256, is_built))
 
 
 def _select_modules(packages: Iterable[str]) -> dict[str, ModuleType]:
@@ -326,6 +427,27 @@ def _select_modules(packages: Iterable[str]) -> dict[str, ModuleType]:
         for name, module in list(sys.modules.items())
         if name.partition(".")[0] in packages
     }
+
+
+def _find_other_loaders() -> dict[int, SourceFileLoader]:
+    """Return the loaders of source files in memory, other than ours, by their ids.
+
+    Every module has its loader, also a module that is not in `sys.modules`.
+    """
+    kinds = {SourceFileLoader, *SourceFileLoader.__subclasses__()} - {ProjectLoader}
+    loaders = {}
+    for referrer in gc.get_referrers(*kinds):  # an instance refers to its class
+        if type(referrer) in kinds and hasattr(referrer, "path"):
+            loaders[id(referrer)] = referrer
+    return loaders
+
+
+def _read_file(module: object) -> str:
+    """Return a module's ``__file__`` or "", without making a lazy module load."""
+    if not issubclass(type(module), ModuleType):
+        return ""
+    file = object.__getattribute__(module, "__dict__").get("__file__")
+    return file if isinstance(file, str) else ""
 
 
 def _read_working_folder() -> str:

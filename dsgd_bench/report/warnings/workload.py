@@ -21,11 +21,12 @@ def check_samples(runs: Sequence[RunMetrics]) -> Iterator[str]:
 
 
 def check_unhashed_modules(runs: Sequence[RunMetrics]) -> Iterator[str]:
-    """Warn about modules of the user's that were first loaded during the training."""
+    """Warn about modules of the user's that the trial ids do not cover."""
     names = {name for run in runs for name in run.origin.unhashed_modules}
     if names:
         listed = printable(join_first(sorted(names), 3))
         yield (
             f"An edit of {listed} will not give new trials, because that code was first"
-            " loaded during the training. Import it at the top of your file."
+            " loaded during the training, or by a library from its path. Import it at"
+            " the top of your file."
         )

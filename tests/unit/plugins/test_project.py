@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import runpy
 import shutil
 import sys
 from importlib.machinery import SourceFileLoader
@@ -42,6 +43,10 @@ WAYS = {
         "spec = importlib.util.spec_from_file_location('x', HERE + '/any/file.py'); "
         "net = importlib.util.module_from_spec(spec); spec.loader.exec_module(net)"
     ),
+    "by/loader.py": (
+        "net = type(os)('x'); from importlib.machinery import SourceFileLoader; "
+        "SourceFileLoader('x', HERE + '/by/loader.py').exec_module(net)"
+    ),
 }
 """A module's file -> the line with which the problem loads it."""
 
@@ -53,7 +58,7 @@ def clean_process(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     monkeypatch.setattr(loader, "_projects", {})
     yield
-    reloading.evict(["zoo"])
+    reloading.evict(["zoo", "library"])
 
 
 def write(file, text):
@@ -216,6 +221,106 @@ def test_a_module_that_the_session_has_imported_is_in_the_id(monkeypatch):
     (second,) = read_trials()
     assert trial_id(first) != trial_id(second)
     assert count_parameters(second) == 5
+
+
+LIBRARY = """
+import importlib.util
+by_name = importlib.import_module
+def by_path(file):
+    spec = importlib.util.spec_from_file_location("x", file)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+"""
+
+
+def install_library(monkeypatch, folder="site-packages"):
+    write(f"{folder}/library.py", LIBRARY)
+    monkeypatch.syspath_prepend(Path(folder).absolute())
+    importlib.import_module("library")
+
+
+def test_importlib_is_untouched_inside_a_project():
+    def describe():
+        names = [name for name in sys.modules if name.startswith("importlib")]
+        owners = [sys.modules[name] for name in names]
+        return [dict(vars(x)) for x in (*owners, runpy, *SourceFileLoader.__mro__)]
+
+    write("work/train.py", "import importlib.util, runpy\nf = int")
+    name = loader.pin("work/train.py:f")
+    loader.load(name)
+    before = describe()
+    for context in loader.running, loader.building:
+        with context(name):
+            assert describe() == before
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.parametrize("loaded", ["net", "other"])
+def test_a_library_may_name_a_module_of_the_session(loaded, is_edited, monkeypatch):
+    install_library(monkeypatch)
+    line = "import library; net = library.by_name('zoo.models.net')"
+    write("work/train.py", PROBLEM.format(line))
+    write("editable/zoo/__init__.py", "VERSION = 1")
+    for name in "net", "other":
+        write(f"editable/zoo/models/{name}.py", "SIZE = 3")
+    monkeypatch.syspath_prepend(Path("editable").absolute())
+    monkeypatch.setattr(reloading, "_is_edited", lambda *_: is_edited)
+    module = importlib.import_module(f"zoo.models.{loaded}")
+    (trial,) = read_trials()
+    (source,) = trial.sources.values()
+    assert sorted(source.imports) == ["zoo", "zoo.models.net"]
+    assert count_parameters(trial) == 3
+    assert (sys.modules.get(module.__name__) is module) != is_edited
+
+
+def test_a_library_may_name_a_package_like_a_loaded_one(monkeypatch):
+    install_library(monkeypatch)
+    line = "import library; net = library.by_name('msgspec')"
+    write("work/train.py", PROBLEM.format(line))
+    assert_edits_count("work/msgspec/__init__.py", monkeypatch)
+
+
+def test_a_module_of_the_session_may_load_a_file_by_path(monkeypatch):
+    install_library(monkeypatch, "editable")
+    line = "import library; net = library.by_path(HERE + '/file.py')"
+    write("work/train.py", PROBLEM.format(line))
+    assert_edits_count("work/file.py", monkeypatch)
+
+
+def test_another_finder_may_ask_the_project(monkeypatch):
+    class Delegating:
+        def find_spec(self, name, path, target=None):
+            others = [finder for finder in sys.meta_path if finder is not self]
+            return next(filter(None, (x.find_spec(name, path) for x in others)), None)
+
+    monkeypatch.setattr(sys, "meta_path", [Delegating(), *sys.meta_path])
+    write("work/train.py", PROBLEM.format(BY_NAME))
+    write("work/zoo/net.py", "SIZE = 3")
+    assert count_parameters(*read_trials()) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        "import library; net = self.net = library.by_path(HERE + '/file.py')",
+        "import runpy; net = type('Net', (), runpy.run_path(HERE + '/file.py'))",
+    ],
+)
+def test_a_file_that_runs_from_disk_is_in_the_id_and_checked(line, monkeypatch):
+    install_library(monkeypatch)
+    write("work/train.py", PROBLEM.format(line))
+    trials = []
+    for size in (3, 5):
+        write("work/file.py", f"SIZE = {size}")
+        trials += read_trials()
+    assert trial_id(trials[0]) != trial_id(trials[1])
+    monkeypatch.setattr(loader, "_projects", {})
+    monkeypatch.setattr(loader, "_builds", {})
+    assert count_parameters(trials[1]) == 5
+    with pytest.raises(ConfigError, match=r"file\.py, which has changed"):
+        count_parameters(trials[0])
 
 
 @pytest.mark.parametrize("folder", ["site-packages", "target"])
