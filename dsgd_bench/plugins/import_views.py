@@ -15,15 +15,20 @@ import runpy
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from dsgd_bench.plugins.dependencies import is_project
 
-if TYPE_CHECKING:
-    from dsgd_bench.plugins.project import Project
-
 LOADS_BY_PATH = re.compile(r"\b(spec_from_file_location|SourceFileLoader|run_path)\b")
 """Matches the source of a module that needs the views to have its files recorded."""
+
+
+class _Project(Protocol):
+    """The methods of `project.Project` that the views call."""
+
+    def prepare_import(self, name: str) -> None: ...
+    def load(self, name: str, file: str, module: ModuleType) -> bool: ...
+    def record_run(self, name: str, file: str) -> None: ...
 
 
 class ProjectLoader(SourceFileLoader):
@@ -48,7 +53,7 @@ def select_view(module: ModuleType) -> ModuleType:
     return _VIEWS.get(id(module), module)  # sys.modules may hold unhashable objects
 
 
-def _find_running() -> "Project | None":
+def _find_running() -> _Project | None:
     finders: list[Any] = sys.meta_path
     return next(filter(is_project, finders), None)
 

@@ -267,9 +267,10 @@ class Project:
         user's other modules are withheld from there until they are imported.
         """
         if self._is_scanned:
-            added = [x for x in self._path if x not in self._outer.path]
+            entries: Sequence[object] = self._path  # Python ignores all but strings
+            added = {x for x in entries if isinstance(x, str)} - set(self._outer.path)
             imported = sys.modules.keys() - sys.stdlib_module_names
-            for info in pkgutil.iter_modules(x for x in added if isinstance(x, str)):
+            for info in pkgutil.iter_modules(added):
                 if info.name in imported:
                     self._claim(info.name)
             self._withhold(sys.modules.keys() - {"__main__", "__mp_main__"})
