@@ -5,6 +5,7 @@ import shlex
 
 import pytest
 
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.config import read_study
 from dsgd_bench.config.shipped import studies
 from tests.support.studies.recommend_studies import SOFTMAX_STUDY
@@ -27,7 +28,7 @@ def test_ranks_algorithms_by_time_to_target(dsgd_bench):
     assert sorted(order) == sorted(kinds - {"independent"})
     assert "independent (control)" in result.stdout
     assert order.index("adpsgd") < order.index("allreduce")
-    assert order[0] in lines[-2].split(" the ")[0]
+    assert lines[-2].startswith(f"In one run, {name_kind(order[0])} was")
     assert "may not hold for long training" in lines[-2]
     assert lines[-1].startswith("The winner ")
     again = dsgd_bench(*asked)

@@ -1,11 +1,11 @@
 """The examples of the pages on the sweep and on its algorithms and slowdowns."""
 
-import re
 from pathlib import Path
 
 import pytest
 
 import dsgd_bench as db
+from dsgd_bench.report import read_report
 from tests.support.manual import HOW_TO, code_blocks, commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -18,7 +18,11 @@ def test_two_algorithms_on_two_graphs_have_four_rows(dsgd_bench):
     (words,) = (x for x in commands(AXES) if "algorithm.graph=ring,complete" in x)
     process = dsgd_bench(*words, *SHORT)
     assert process.returncode == 0, process.stderr
-    rows = re.findall(r"(?m)^((?:AD-PSGD|SGP)(?: \(\w+\))?) +\d", process.stdout)
+    (study,) = read_report(dsgd_bench.folder / "results/sweep").studies
+    (column,) = study.columns
+    rows = [
+        row.name for row in column.verdict.rows if row.name.startswith(("AD", "SGP"))
+    ]
     assert sorted(rows) == ["AD-PSGD", "AD-PSGD (ring)", "SGP (complete)", "SGP (ring)"]
     assert "4\N{MULTIPLICATION SIGN} slower" in process.stdout
 
