@@ -18,7 +18,8 @@ def test_two_algorithms_on_two_graphs_have_four_rows(dsgd_bench):
     (words,) = (x for x in commands(AXES) if "algorithm.graph=ring,complete" in x)
     process = dsgd_bench(*words, *SHORT)
     assert process.returncode == 0, process.stderr
-    (study,) = read_report(dsgd_bench.folder / "results/sweep").studies
+    (folder,) = dsgd_bench.folder.glob("*/sweep")
+    (study,) = read_report(folder).studies
     (column,) = study.columns
     rows = [
         row.name for row in column.verdict.rows if row.name.startswith(("AD", "SGP"))
