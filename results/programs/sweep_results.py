@@ -34,6 +34,8 @@ CONTROL = name_kind("independent")
 ALGORITHM_NAMES = "all-reduce", "AD-PSGD", "DASGD", "SGP", "OD-SGD"
 """The README's columns; each name is a part of the names of its rows in `TIMES`."""
 
+OUR_VARIANTS = "adpsgd-shared", "odsgd-colocated"
+
 CONDITION_LABELS = {
     "no slowdown": "no slowdown",
     "one rank 10 times slower": "one rank 10 times slower",
@@ -169,7 +171,7 @@ def list_medians() -> dict[str, dict[tuple[str, str], float]]:
 
 
 def format_best(medians: dict[tuple[str, str], float], name: str) -> str:
-    """Return the time of an algorithm's fastest form.
+    """Return the time of an algorithm's fastest form, with a star for our variants.
 
     If that form was told the slow rank, the best time without that hint follows.
     """
@@ -177,8 +179,11 @@ def format_best(medians: dict[tuple[str, str], float], name: str) -> str:
     best = min(own.values())
     if best == inf:
         return "not reached"
+    text = f"{best:.2f}"
+    if min(own, key=own.__getitem__).startswith(OUR_VARIANTS):
+        text += r"\*"
     untold = min(own[form] for form in own if DROP_STRAGGLERS not in form)
-    return f"{best:.2f}" if best == untold else f"{best:.2f} ({untold:.2f})"
+    return text if best == untold else f"{text} ({untold:.2f})"
 
 
 def sweep_seconds() -> str:
