@@ -49,7 +49,7 @@ HELP_GROUPS = {
         *("--algorithms", "--slowdowns", "--nodes", "--contenders", "--confirm"),
         *("--probe-forms", "--add", "--add-set"),
     ),
-    "your model (several numbers, as in --batch 8,16, are swept)": (
+    "your model (--batch, --parameters and --gradient-time also take a list)": (
         *("--workload", "--optimizer", "--batch", "--target-steps", "--precision"),
         *("--parameters", "--gradient-time", "--critical-batch"),
     ),
