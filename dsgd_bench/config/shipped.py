@@ -30,7 +30,8 @@ FIRST_STUDIES = "Start here"
 STUDY_GROUPS = {
     FIRST_STUDIES: "sweep standard smoke straggler slow-links",
     "The papers' models at full size": "sweep-large resnet50-imagenet resnet20-cifar10",
-    "Examples with PyTorch": "torch-transformer torch-text torch-causal-lm muloco",
+    "Examples with PyTorch": "torch-transformer torch-text torch-causal-lm muloco "
+    "finetune",
     "Further comparisons": "papers text resnet20 rivals regimes failures server groups "
     "leaderboard leaderboard-images leaderboard-text slow-links-measured",
     "Checks of your machine": "links validate standard-1",

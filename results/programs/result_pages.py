@@ -30,6 +30,7 @@ import calibration
 import cluster_sweep
 import end_to_end
 import failures
+import finetune
 import formula_checks
 import large_messages
 import link_rates
@@ -61,6 +62,7 @@ TABLES = [
         cluster_sweep,
         end_to_end,
         failures,
+        finetune,
         formula_checks,
         large_messages,
         own_problems,

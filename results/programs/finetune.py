@@ -1,0 +1,283 @@
+"""Fine-tuning of MiniLM: the sweep's answer, and its printed call against plain DDP.
+
+    python results/programs/finetune.py
+
+needs root, two idle cores, PyTorch and transformers, and downloads the model. It
+resumes after an interruption. To measure again, delete build/finetune.
+
+The study ``finetune`` runs on two emulated hosts, each on its own core. The code that
+its report prints for the best rival is then pasted into `finetune_rank`, even if
+all-reduce has won. DDP runs in the same script, with the schedule and the accumulation
+of the sweep's best all-reduce. It tries that row's learning rate and two neighbors on
+one seed, and both sides are then timed on three other seeds.
+"""
+
+import json
+import math
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from advised_cluster import HOSTS_SCRIPT
+from loss_runs.records import append_records, read_records
+from result_files import DATA, ROOT, markdown
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Outcome, Result
+from dsgd_bench.cli.exit_codes import TARGET_MISSED
+from dsgd_bench.host import placement
+from dsgd_bench.report import read_report
+
+STUDY, TARGET_STEPS = "finetune", 40
+RANKS, BANDWIDTH = 2, "1gbit"
+
+TUNING_SEED, SEEDS = 100, (101, 102, 103)
+"""The seeds of the script, which the sweep does not use."""
+
+RATE_FACTORS = 1 / math.sqrt(2), 1, math.sqrt(2)
+"""DDP's learning rates, relative to that of the sweep's all-reduce."""
+
+RANK_PROGRAM = Path(__file__).with_name("finetune_rank.py")
+
+WORK = ROOT / "build" / STUDY
+WORK_RUNS_FILE = WORK / "runs.csv"
+RUNS_FILE = DATA / "reference/finetune-runs.csv"
+SWEEP_FILE = DATA / "reference/finetune-sweep.csv"
+CALL_FILE = DATA / "reference/finetune-call.txt"
+
+DDP = "DDP"
+
+DDP_LINES = """\
+from torch.distributed.algorithms.ddp_comm_hooks import default_hooks
+def compress(state, bucket):  # DDP accepts the hook by its own name only with NCCL
+    return default_hooks.bf16_compress_hook(state, bucket)
+model = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
+model.register_comm_hook(None, compress)
+"""
+
+RATE = re.compile(r"(?<=\blr=)[^,)]+")
+"""The learning rate in printed code."""
+
+
+class Task(NamedTuple):
+    """A run of the script with the pasted `code`."""
+
+    name: str
+    code: str
+    seed: int
+
+    @property
+    def rate(self) -> float:
+        """The learning rate."""
+        return float(RATE.findall(self.code)[0])
+
+
+class Run(NamedTuple):
+    """A run's seconds and steps to the target, which are infinite for a miss."""
+
+    name: str
+    rate: float
+    seed: int
+    seconds: float
+    steps: float
+    step_seconds: float
+    final_loss: float
+
+
+class SweepRow(NamedTuple):
+    """A side of the sweep's result, and its speedup over the best all-reduce."""
+
+    name: str
+    rate: float
+    seeds: int
+    seconds: float
+    speedup: float
+    target: float
+
+
+@contextmanager
+def emulate_hosts() -> Iterator[None]:
+    """Provide the hosts, and the variables that select their links."""
+    machine = tomllib.loads(HOSTS_SCRIPT.with_suffix(".toml").read_text("utf-8"))
+    del machine["env"][placement.SHARED_CORES_VARIABLE]
+    os.environ |= machine["env"] | {
+        "DSGD_BENCH_HOSTS": f"{STUDY}-",
+        "OMP_NUM_THREADS": "1",
+        "GLOO_SOCKET_IFNAME": "eth0",
+        "HF_HUB_OFFLINE": "1",  # the hosts reach only each other
+    }
+    subprocess.run([HOSTS_SCRIPT, "down"], check=True)  # ends the ranks of a killed run
+    try:
+        options = "-n", str(RANKS), "--bandwidth", BANDWIDTH
+        subprocess.run([HOSTS_SCRIPT, "up", *options], check=True)
+        yield
+    finally:
+        subprocess.run([HOSTS_SCRIPT, "down"], check=True)
+
+
+def run_on_hosts(*arguments: str | Path) -> None:
+    """Run Python on each host, bound to a core that no other host uses."""
+    cpus = {placement.core_of(cpu): cpu for cpu in sorted(placement.allowed_cpus())}
+    if len(cpus) < RANKS:
+        sys.exit(f"each of the {RANKS} hosts needs a core, but there is only one")
+    ranks: list[str | Path] = []
+    for cpu in list(cpus.values())[:RANKS]:
+        ranks += ":", "-n", "1", "taskset", "-c", str(cpu), sys.executable, *arguments
+    command = [HOSTS_SCRIPT, "run", "ctl", "mpiexec", *ranks[1:]]
+    process = subprocess.run(command, cwd=WORK, check=False)
+    if process.returncode != TARGET_MISSED:
+        process.check_returncode()
+
+
+def download_model() -> None:
+    """Fill the cache of Hugging Face, by building the workload once."""
+    command = sys.executable, "-c", "import docstrings; docstrings.make()"
+    subprocess.run(command, cwd=ROOT / "configs/models", check=True)
+
+
+def run_sweep() -> None:
+    """Run the sweep, unless the script has already begun to test its answer."""
+    if not WORK_RUNS_FILE.exists():
+        options = "--contenders", "--confirm", f"--target-steps={TARGET_STEPS}"
+        run_on_hosts("-m", "dsgd_bench", "run", STUDY, *options)
+
+
+def read_answer() -> tuple[list[SweepRow], list[str]]:
+    """Return the best all-reduce and the best rival, and the code printed for each."""
+    folder = WORK / "results" / STUDY
+    (study,) = read_report(folder).studies
+    (column,) = study.columns
+    result = column.verdict.result
+    if not (result.baseline and result.rival and result.is_over_all_reduce):
+        sys.exit(f"the sweep compares no rival with all-reduce: see {folder}")
+    printed = [note.text for note in study.overview.notes if note.is_code]
+    rows, codes = [], []
+    for config in result.baseline, result.rival:
+        heading = f"To train as {config.name} did"
+        own = [x for x in printed if heading in " ".join(x.replace("#", "").split())]
+        if not own:
+            sys.exit(f"the sweep prints no code for {config.name}: see {folder}")
+        rows.append(summarize_side(result, config, Task(config.name, own[0], 0).rate))
+        codes.append(own[0])
+    return rows, codes
+
+
+def summarize_side(result: Result, config: ConfigSummary, rate: float) -> SweepRow:
+    """Return the figures that the answer gives for one side of its result."""
+    times = (time.seconds for time in result.times if time.config.name == config.name)
+    speedup = 1.0 if config is result.baseline else result.speedup or math.nan
+    if result.is_bound or result.outcome in (Outcome.UNRELIABLE, Outcome.NO_WINNER):
+        speedup = math.nan
+    return SweepRow(
+        config.name,
+        rate,
+        len(config.compared.seeds),
+        round(next(times, math.inf), 2),
+        round(speedup, 3),
+        config.trial.factors["measure.target.loss"],
+    )
+
+
+def write_ddp_code(printed: str, rate: float) -> str:
+    """Return the code that is printed for all-reduce, with our own DDP and rate."""
+    set_up, _ = printed.split("model = torch.nn.parallel.DistributedDataParallel")
+    loop = printed[printed.index("...  #") :]
+    return RATE.sub(f"{rate:.3g}", set_up) + DDP_LINES + loop
+
+
+def run_script(tasks: Sequence[Task], target: float) -> list[Run]:
+    """Return the run of each task; those that are not yet stored share one launch."""
+
+    def read_stored() -> dict[tuple[str, float, int], Run]:
+        runs = read_records(WORK_RUNS_FILE, Run)
+        return {(run.name, run.rate, run.seed): run for run in runs}
+
+    stored = read_stored()
+    if due := [x for x in tasks if (x.name, x.rate, x.seed) not in stored]:
+        file = WORK / "tasks.json"
+        file.write_text(json.dumps(due), "utf-8")
+        run_on_hosts("-m", "mpi4py", RANK_PROGRAM, file, str(target))
+        stored = read_stored()
+    return [stored[task.name, task.rate, task.seed] for task in tasks]
+
+
+def tune_ddp(printed: str, baseline: SweepRow) -> str:
+    """Return DDP's code with the learning rate that reaches the target first."""
+    codes = [write_ddp_code(printed, baseline.rate * x) for x in RATE_FACTORS]
+    runs = run_script([Task(DDP, x, TUNING_SEED) for x in codes], baseline.target)
+    # The rate does not change the time of a step, so the steps are the quieter measure.
+    best = min(runs, key=lambda run: (run.steps, run.final_loss))
+    return codes[runs.index(best)]
+
+
+def format_seconds(seconds: float) -> str:
+    """Return a time to the target."""
+    return f"{seconds:.1f}" if seconds < math.inf else "missed"
+
+
+def format_speedup(speedup: float) -> str:
+    """Return a speedup, which a miss or an unreliable result leaves unknown."""
+    return f"{speedup:.2f}" if 0 < speedup < math.inf else "none"
+
+
+def finetune_table() -> str:
+    """Return the times to the target in the sweep and in the script."""
+    rows = []
+    baseline, rival = read_records(SWEEP_FILE, SweepRow)
+    for side in baseline, rival:
+        seconds = f"{format_seconds(side.seconds)} (median of {side.seeds} seeds)"
+        speedup = "" if side is baseline else f"**{format_speedup(side.speedup)}**"
+        rows.append(("the sweep", side.name, f"{side.rate:.3g}", seconds, speedup))
+
+    runs = [run for run in read_records(RUNS_FILE, Run) if run.seed != TUNING_SEED]
+    ddp = [run for run in runs if run.name == DDP]
+    pasted = [run for run in runs if run.name != DDP]
+    ratios = [a.seconds / b.seconds for a, b in zip(ddp, pasted, strict=True)]
+    typical = math.nan if any(map(math.isnan, ratios)) else median(ratios)
+    by_seed = ", ".join(map(format_speedup, ratios))
+    sides = (
+        ("DDP with its bf16 hook", ddp, ""),
+        (
+            f"{rival.name}, as printed",
+            pasted,
+            f"**{format_speedup(typical)}** ({by_seed})",
+        ),
+    )
+    for name, own, speedup in sides:
+        seconds = ", ".join(format_seconds(run.seconds) for run in own)
+        rows.append(("a plain script", name, f"{own[0].rate:.3g}", seconds, speedup))
+    time = f"seconds to a loss of {baseline.target:.3g}"
+    return markdown(("program", "algorithm", "learning rate", time, "speedup"), rows)
+
+
+TABLES = (finetune_table,)
+
+
+def main() -> None:
+    """Run whatever is missing, and write the data files."""
+    WORK.mkdir(parents=True, exist_ok=True)
+    download_model()
+    with emulate_hosts():
+        run_sweep()
+        (baseline, rival), (baseline_code, rival_code) = read_answer()
+        ddp_code = tune_ddp(baseline_code, baseline)
+        tasks: list[Task] = []
+        for seed in SEEDS:
+            tasks += Task(DDP, ddp_code, seed), Task(rival.name, rival_code, seed)
+        run_script(tasks, baseline.target)
+    SWEEP_FILE.unlink(missing_ok=True)
+    append_records(SWEEP_FILE, (baseline, rival))
+    CALL_FILE.write_text(f"{rival_code}\n", "utf-8")
+    shutil.copy(WORK_RUNS_FILE, RUNS_FILE)
+
+
+if __name__ == "__main__":
+    main()
