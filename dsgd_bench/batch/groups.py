@@ -233,9 +233,10 @@ class TrialGroup:
                 f"increase {self.batch.limit_keys}, or submit again for the remaining "
                 "trials"
             )
-        work = "pilot's runs" if self.pilot else f"{len(self.trials)} trials"
+        work = "pilot's runs" if self.pilot else pluralize(len(self.trials), "trial")
+        verb = "takes" if len(self.trials) == 1 and not self.pilot else "take"
         return (
-            f"the {work} on {self.ranks} ranks take about "
+            f"the {work} on {pluralize(self.ranks, 'rank')} {verb} about "
             f"{self.seconds:.0f} s in total, more than {starts} x ({self.batch.seconds}"
             f" s time limit - {stop_margin:g} s stop margin): {remedy}"
         )
