@@ -96,5 +96,4 @@ def test_a_stored_folder_gets_the_names_of_its_conditions_and_rows():
     points = db.load("probed/sweep").points
     assert set(points["condition"]) == {"no slowdown"}
     assert {"all-reduce", "AD-PSGD", "SGP"} < set(points["row"])
-    pairs = zip(points["row"], points["printed"], strict=True)
-    assert [row for row, is_printed in pairs if not is_printed] == ["no communication"]
+    assert all(points["printed"])
