@@ -10,11 +10,10 @@ have a ``model.py``. They run the source that is stored in the trial, if there i
 
 Nothing in `importlib` is replaced. The project is a finder on `sys.meta_path`, and its
 modules get `import_views`. A file that a library loads by its path is noticed only if
-its module, or a function defined in it, is still in memory after the build.
+the library adds its module to `sys.modules`.
 """
 
 import builtins
-import gc
 import importlib
 import importlib.util
 import linecache
@@ -24,7 +23,7 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -220,14 +219,14 @@ class Project:
         """Record and execute a module; return False to leave the latter to Python."""
         if not self._is_own(file):
             return False
+        is_by_path = name not in self._searched
         is_withheld = _read_file(self._withheld.get(name)) == file
-        if is_withheld and sys.modules.get(name) is module:
+        if is_withheld and not is_by_path and sys.modules.get(name) is module:
             self.prepare_import(name)  # replaces `module` in sys.modules
             importlib.import_module(name)  # if it was evicted
             return True
         path = Path(os.path.realpath(file))
         is_private = name.partition(".")[0] in self._private
-        is_by_path = name not in self._searched
         self._record(self._name_by_path(path) if is_by_path else name, file)
         if not (is_private or is_by_path):
             reloading.note_loaded(name, path)
@@ -239,7 +238,7 @@ class Project:
             self.execute(module, file, importlib.util.decode_source(path.read_bytes()))
         return True
 
-    def record_run(self, name: str, file: str, *, is_built: bool = True) -> None:
+    def record_run(self, name: str, file: str) -> None:
         """Record a file that is executed from disk, even if its source is stored.
 
         Raises
@@ -257,7 +256,7 @@ class Project:
             )
         if path.is_file():
             key = name if name in self._searched else self._name_by_path(path)
-            self._record(key, file, is_built=is_built)
+            self._record(key, file)
 
     @contextmanager
     def _watch_libraries(self) -> Iterator[None]:
@@ -274,21 +273,24 @@ class Project:
                 if info.name in imported:
                     self._claim(info.name)
             self._withhold(sys.modules.keys() - {"__main__", "__mp_main__"})
-        earlier = _find_other_loaders()  # holding them keeps their ids unique
+        earlier = dict(sys.modules) | self._withheld
         try:
             yield
+            self._record_loads_by_path(earlier)
         finally:
             self._release()
-        files = {
-            key: (loader.name, os.fspath(loader.path))
-            for key, loader in _find_other_loaders().items()
-            if key not in earlier and self._is_own(os.fspath(loader.path))
-        }
-        if files:
-            gc.collect()  # the hash must not depend on when garbage is collected
-            in_use = _find_other_loaders()
-            for key, (name, file) in files.items():
-                self.record_run(name, file, is_built=key in in_use)
+
+    def _record_loads_by_path(self, earlier: Mapping[str, ModuleType]) -> None:
+        """Record the modules that a library has added to `sys.modules` by itself."""
+        for name, module in list(sys.modules.items()):
+            if module is earlier.get(name) or name in self._searched:
+                continue
+            self._withheld.pop(name, None)
+            file = _read_file(module)
+            if file.endswith(".py") and self._is_own(file):
+                loader = getattr(module, "__loader__", None)
+                if loader and not isinstance(loader, ProjectLoader):
+                    self.record_run(name, file)
 
     def _withhold(self, names: Iterable[str]) -> None:
         for name in names:
@@ -413,13 +415,12 @@ class Project:
         folder = dependencies.extra_folder(self.source.place)
         return f"./{os.path.relpath(path, folder) if folder else path.name}"
 
-    def _record(self, name: str, file: str, *, is_built: bool = True) -> None:
+    def _record(self, name: str, file: str) -> None:
         path = Path(os.path.realpath(file))
         if name in self.loaded and self.loaded[name].path != path:
             name = self._name_by_path(path)  # the plug-in has replaced a module
         sha256 = dependencies.module_hash(path)
-        is_built = is_built and self._is_building
-        self.loaded.setdefault(name, LoadedModule(path, sha256, is_built))
+        self.loaded.setdefault(name, LoadedModule(path, sha256, self._is_building))
 
 
 def _select_modules(packages: Iterable[str]) -> dict[str, ModuleType]:
@@ -428,19 +429,6 @@ def _select_modules(packages: Iterable[str]) -> dict[str, ModuleType]:
         for name, module in list(sys.modules.items())
         if name.partition(".")[0] in packages
     }
-
-
-def _find_other_loaders() -> dict[int, SourceFileLoader]:
-    """Return the loaders of source files in memory, other than ours, by their ids.
-
-    Every module has its loader, also a module that is not in `sys.modules`.
-    """
-    kinds = {SourceFileLoader, *SourceFileLoader.__subclasses__()} - {ProjectLoader}
-    loaders = {}
-    for referrer in gc.get_referrers(*kinds):  # an instance refers to its class
-        if type(referrer) in kinds and hasattr(referrer, "path"):
-            loaders[id(referrer)] = referrer
-    return loaders
 
 
 def _read_file(module: object) -> str:

@@ -27,6 +27,5 @@ def check_unhashed_modules(runs: Sequence[RunMetrics]) -> Iterator[str]:
         listed = printable(join_first(sorted(names), 3))
         yield (
             f"An edit of {listed} will not give new trials, because that code was first"
-            " loaded during the training, or by a library from its path. Import it at"
-            " the top of your file."
+            " loaded during the training. Import it at the top of your file."
         )

@@ -224,11 +224,11 @@ def test_a_module_that_the_session_has_imported_is_in_the_id(monkeypatch):
 
 
 LIBRARY = """
-import importlib.util
+import importlib.util, sys
 by_name = importlib.import_module
 def by_path(file):
     spec = importlib.util.spec_from_file_location("x", file)
-    module = importlib.util.module_from_spec(spec)
+    module = sys.modules["x"] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module
 """
