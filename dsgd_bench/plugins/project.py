@@ -273,17 +273,18 @@ class Project:
                 if info.name in imported:
                     self._claim(info.name)
             self._withhold(sys.modules.keys() - {"__main__", "__mp_main__"})
-        earlier = dict(sys.modules) | self._withheld
+        earlier = [*sys.modules.values(), *self._withheld.values()]
         try:
             yield
             self._record_loads_by_path(earlier)
         finally:
             self._release()
 
-    def _record_loads_by_path(self, earlier: Mapping[str, ModuleType]) -> None:
+    def _record_loads_by_path(self, earlier: Sequence[ModuleType]) -> None:
         """Record the modules that a library has added to `sys.modules` by itself."""
+        known = set(map(id, earlier))  # multiprocessing gives __main__ a second name
         for name, module in list(sys.modules.items()):
-            if module is earlier.get(name) or name in self._searched:
+            if id(module) in known or name in self._searched:
                 continue
             self._withheld.pop(name, None)
             file = _read_file(module)

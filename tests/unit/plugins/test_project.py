@@ -288,6 +288,18 @@ def test_a_module_of_the_session_may_load_a_file_by_path(monkeypatch):
     assert_edits_count("work/file.py", monkeypatch)
 
 
+def test_a_second_name_of_the_sessions_script_is_not_in_the_id(monkeypatch):
+    write("session.py", "")
+    spec = importlib.util.spec_from_file_location("__main__", "session.py")
+    monkeypatch.setitem(sys.modules, "__main__", importlib.util.module_from_spec(spec))
+    line = "import sys, net; sys.modules['alias'] = sys.modules['__main__']"
+    write("work/train.py", PROBLEM.format(line))
+    write("work/net.py", "SIZE = 3")
+    (trial,) = read_trials()
+    del sys.modules["alias"]
+    assert [list(source.imports) for source in trial.sources.values()] == [["net"]]
+
+
 def test_another_finder_may_ask_the_project(monkeypatch):
     class Delegating:
         def find_spec(self, name, path, target=None):
