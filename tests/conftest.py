@@ -2,6 +2,7 @@
 
 import gc
 import os
+import sys
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -156,3 +157,13 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
     return result
+
+
+@pytest.fixture(autouse=True)
+def _freeze_late_imports() -> Generator[None, None, None]:
+    """Do likewise after a test that has imported a large library."""
+    modules = len(sys.modules)
+    yield
+    if len(sys.modules) > modules + 200:
+        gc.collect()
+        gc.freeze()
