@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from dsgd_bench.tools.recommender.api import Recommendation, recommend
     from dsgd_bench.tools.recommender.conditions import Conditions
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"
 
 __all__ = [
     "Conditions",
