@@ -39,6 +39,9 @@ from dsgd_bench.report import read_report
 STUDY, TARGET_STEPS = "finetune", 40
 RANKS, BANDWIDTH = 2, "1gbit"
 
+REPEATS = 15
+"""The repeats that the answer asks for when one confirming seed disagrees."""
+
 TUNING_SEED, SEEDS = 100, (101, 102, 103)
 """The seeds of the script, which the sweep does not use."""
 
@@ -144,10 +147,11 @@ def download_model() -> None:
 
 
 def run_sweep() -> None:
-    """Run the sweep, unless the script has already begun to test its answer."""
-    if not WORK_RUNS_FILE.exists():
-        options = "--contenders", "--confirm", f"--target-steps={TARGET_STEPS}"
-        run_on_hosts("-m", "dsgd_bench", "run", STUDY, *options)
+    """Run the sweep, and then its further repeats; finished trials are reused."""
+    options = "--contenders", "--confirm", f"--target-steps={TARGET_STEPS}"
+    command = "-m", "dsgd_bench", "run", STUDY, *options
+    run_on_hosts(*command)
+    run_on_hosts(*command, f"--set=study.repeats={REPEATS}")
 
 
 def read_answer() -> tuple[list[SweepRow], list[str]]:
