@@ -3,7 +3,7 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
-On MPI, disturbed trials are then repeated.
+On MPI, the leaders then run on new seeds, and disturbed trials are repeated.
 A second call with the same FOLDER resumes.
 """
 
@@ -72,6 +72,8 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
     if command == "run":
         train(command, results, SEEDS[command], "--rerun-disturbed")
+        train(command, results, SEEDS[command], "--confirm")
+        train(command, results, SEEDS[command], "--confirm", "--rerun-disturbed")
     report = read_report(results / "sweep")
     (study,) = report.studies
     runs = study.runs
@@ -89,6 +91,7 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
         for column in study.columns
         for config in column.verdict.configs
         for run in config.group.runs
+        if run.trial.seed < SEEDS[command]
     ]
     durations: list[Record] = []
     for seed, seconds in enumerate(elapsed):
