@@ -3,7 +3,7 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
-On MPI, the leaders then run on new seeds, and disturbed trials are repeated.
+On MPI, the runs that the answer asks for follow, and disturbed trials are repeated.
 A second call with the same FOLDER resumes.
 """
 
@@ -28,6 +28,9 @@ TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 
 SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
+
+UNDISTURBED_SEEDS = 15
+"""The repeats that the confirmed answer asks for without a slowdown."""
 
 CONTROL = name_kind("independent")
 
@@ -67,13 +70,24 @@ def add_seed(command: str, results: Path, seed: int) -> float:
     return float(record.read_text(encoding="utf-8"))
 
 
+def decide_results(results: Path) -> None:
+    """Confirm the leads on MPI, and add the repeats of the undisturbed condition."""
+    train("run", results, SEEDS["run"], "--rerun-disturbed")
+    for seeds, options in (
+        (SEEDS["run"], ["--confirm"]),
+        (UNDISTURBED_SEEDS, ["--slowdowns=none", "--set=study.ranks=8"]),
+    ):
+        train("run", results, seeds, *options)
+        train("run", results, seeds, *options, "--rerun-disturbed")
+    # The answer describes the last command, so that must have all conditions.
+    train("run", results, SEEDS["run"], "--confirm")
+
+
 def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     """Return the time to target of each trial, and the duration of each command."""
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
     if command == "run":
-        train(command, results, SEEDS[command], "--rerun-disturbed")
-        train(command, results, SEEDS[command], "--confirm")
-        train(command, results, SEEDS[command], "--confirm", "--rerun-disturbed")
+        decide_results(results)
     report = read_report(results / "sweep")
     (study,) = report.studies
     runs = study.runs
@@ -91,7 +105,6 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
         for column in study.columns
         for config in column.verdict.configs
         for run in config.group.runs
-        if run.trial.seed < SEEDS[command]
     ]
     durations: list[Record] = []
     for seed, seconds in enumerate(elapsed):
@@ -159,12 +172,17 @@ def sweep_durations() -> str:
 
 
 def list_medians() -> dict[str, dict[tuple[str, str], float]]:
-    """Return the median seconds on the most MPI ranks, by condition, row and form."""
+    """Return the median seconds on the most MPI ranks, by condition, row and form.
+
+    As in the answer's table, the seeds that only the confirmed pair ran are left out.
+    """
     runs = [row for row in read_rows(TIMES) if row["command"] == "run"]
     most = max(int(run["ranks"]) for run in runs)
     times: dict[tuple[str, str, str], list[float]] = {}
     for run in runs:
-        if int(run["ranks"]) == most:
+        is_undisturbed = run["condition"] == "no slowdown"
+        seeds = UNDISTURBED_SEEDS if is_undisturbed else SEEDS["run"]
+        if int(run["ranks"]) == most and int(run["seed"]) < seeds:
             key = run["condition"], run["row"], run["algorithm"]
             times.setdefault(key, []).append(float(run["seconds"]))
     medians: dict[str, dict[tuple[str, str], float]] = {}
