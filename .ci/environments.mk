@@ -109,7 +109,7 @@ $(VENV)/minimal: setup.cfg $(EXTENSION_SOURCES)
 # Both of these, for the quick tests. Their suites compile the modules that they import.
 $(VENV)/quick: setup.cfg $(EXTENSION_SOURCES)
 	@$(MAKE) $(SIDE_BY_SIDE) EXTRAS=$(MPI_EXTRA) \
-	    PACKAGES="$(call requirements,matplotlib) $(call requirements,pytest)"
+	    PACKAGES="$(foreach name,matplotlib pyarrow pytest,$(call requirements,$(name)))"
 	@touch $@ $(VENV)/runtime $(VENV)/minimal
 
 $(VENV)/installed: setup.cfg

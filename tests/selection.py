@@ -17,6 +17,7 @@ own run adds no case to the record.
 """
 
 import os
+import sys
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Generator
@@ -51,7 +52,22 @@ SWEEP = (
 )
 """The path from the sweep's options to its answer, except for `BESIDE_SWEEP`.
 
-Their cheap cases form the quick tier, and import no optional package but matplotlib.
+Their cheap cases form the quick tier.
+"""
+
+ABSENT_IN_QUICK_TIER = (
+    "h5netcdf",
+    "pandas",
+    "pooch",
+    "scipy",
+    "sklearn",
+    "torch",
+    "xarray",
+    "yaml",
+)
+"""Packages that ``make test`` does not install, and that the quick tier cannot import.
+
+CI installs them beforehand, and would otherwise miss a quick test that needs one.
 """
 
 EXTENSIONS = (
@@ -180,6 +196,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.sample or config.option.one_per_function:
         os.environ[SAMPLE_VARIABLE] = "1"
+    if is_quick_run(config):
+        sys.modules.update(dict.fromkeys(ABSENT_IN_QUICK_TIER))
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
