@@ -28,8 +28,9 @@ def describe_finding(columns: Sequence[Column]) -> str:
             ahead.append(column)
 
     sentences = _describe_rival_wins(rival_wins, columns)
+    limit = 1 if sentences else MAX_PLACES  # both sentences fit into two lines
     for subject, own in _group_by_leader(other_wins).items():
-        sentences.append(f"{subject} is fastest{_locate(own, columns)}.")
+        sentences.append(f"{subject} is fastest{_locate(own, columns, limit)}.")
     has_wins = bool(sentences)
     for subject, own in _group_by_leader(ahead).items():
         # Beside a win, an untested lead of all-reduce is no news.

@@ -113,7 +113,7 @@ def test_the_figure_stacks_the_parts_and_marks_all_reduce():
     assert ends["allreduce"] == pytest.approx([1.5, 1.5, 1.5, 6, 6, 6])
     assert axes.lines[0].get_xdata()[0] == 6
     assert axes.get_xlim() == (0, 12)  # a bar is cut at twice the longer of the pair
-    assert any(x.get_text().startswith("mostly injected: 30") for x in axes.texts)
+    assert any(x.get_text().startswith("30.0, mostly injected") for x in axes.texts)
 
 
 def test_the_time_that_failures_cost_is_in_the_rest():

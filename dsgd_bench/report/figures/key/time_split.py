@@ -207,7 +207,7 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
         text, x = table.format_time(left), left
         if left > limit:
             largest = max(bar.parts, key=bar.parts.__getitem__).replace("_", " ")
-            text = f"mostly {largest}: {text} \N{RIGHTWARDS ARROW}"
+            text = f"{text}, mostly {largest} \N{RIGHTWARDS ARROW}"
         elif 0 < line - left < 0.135 * limit:
             x = line
         is_cut = x > 0.83 * limit

@@ -48,6 +48,16 @@ def test_the_finding_names_the_rival_that_is_among_the_best_wherever_one_wins():
     )
 
 
+def test_beside_a_rivals_win_the_finding_counts_the_wins_of_all_reduce():
+    wins = [
+        *make_condition(2.0, allreduce=1.0, sgp=1.3),
+        *make_condition(3.0, allreduce=1.0, sgp=1.3),
+    ]
+    loss, tie = (make_condition(4.0, allreduce=x, sgp=1.0) for x in (1.5, 1.0))
+    assert answer(*wins, *loss).lead.endswith("fastest in 2 of the 3 conditions.")
+    assert answer(*wins, *tie).lead.endswith(f"slower or one rank 3{TIMES} slower.")
+
+
 def test_different_winners_get_one_sentence_each():
     overview = answer(
         *make_condition(2.0, allreduce=1.3, sgp=1.0, dasgd=2.0),
