@@ -20,7 +20,7 @@ class PastedLines:
         loop = re.search(r"every (?:(\d+) batches|batch) of (\d+)", code)
         if not loop:
             raise ValueError(f"these lines do not say when to step:\n{code}")
-        self.code, self.keeps_ddp = code, "without a DDP wrapper" not in code
+        self.code, self.keeps_ddp = code, "DistributedOptimizer" not in code
         self.accumulation, self.micro_batch = int(loop[1] or 1), int(loop[2])
 
     def execute(
