@@ -1,5 +1,6 @@
 """Fixtures that run checks on MPI ranks; see `tests.support.processes.rank_jobs`."""
 
+import gc
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
@@ -7,6 +8,21 @@ import pytest
 
 from tests.support import emulated_cuda
 from tests.support.processes.rank_jobs import RankJob, SharedJob
+
+# Importing PyTorch creates more objects than this, and an ordinary test leaves fewer.
+MAX_UNFROZEN_OBJECTS = 150_000
+
+
+@pytest.fixture(autouse=True)
+def _freeze_again() -> Iterator[None]:
+    """Freeze the imported modules again after a simulation, which unfreezes them.
+
+    Each PyTorch problem is freed by a full collection, which would scan them all.
+    """
+    yield
+    if len(gc.get_objects()) > MAX_UNFROZEN_OBJECTS:
+        gc.collect()
+        gc.freeze()
 
 
 @pytest.fixture(scope="module")
