@@ -7,7 +7,6 @@ import pytest
 
 import dsgd_bench
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.compat.renamed_settings import ALGORITHM_NAMES
 from tests.support.syntax_trees import nodes_of
 
 EXCEPTIONS = {
@@ -25,27 +24,17 @@ EXCEPTIONS = {
     ("spec", "allreduce"),
     ("pytorch", "allreduce"),
     ("sample_factors", "diloco"),
-    ("compat", "allreduce"),
-    *(("compat", former) for former in ALGORITHM_NAMES),
-    ("compat", "adpsgd-quantized"),
-    ("compat", "allreduce-compressed"),
-    ("compat", "choco"),
-    ("compat", "ef21"),
-    ("compat", "sgp-compressed"),
-    ("compat", "sparta"),
 }
 """Allowed (package, name) pairs.
 
 ``bench tuning`` and ``bench loop`` take algorithms as their workloads. `probe` and
 `spec` mean the MPI operation of that name, and `pytorch` has a default algorithm. The
-published runs in `sample_factors` are evidence for one named algorithm. `compat` lists
-the former names of that function, of three algorithms, and of the settings of the
-compressing algorithms.
+published runs in `sample_factors` are evidence for one named algorithm.
 """
 
 NAME_TABLES = {
     "analysis/corrections.py",
-    "compat/released_settings.py",
+    "spec/stored_names.py",
     "pytorch/elastic/restarts.py",
     "config/standard/benchmark_forms.py",
     "config/cells/formula.py",

@@ -64,7 +64,7 @@ seconds = {seconds}
 
 [measure]
 target = {{ loss = 1.7 }}
-copies = 4
+snapshots = 4
 """
 
 ALGORITHMS = {

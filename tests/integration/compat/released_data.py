@@ -1,4 +1,4 @@
-"""Access to the recorded names and stored data in ``data/``."""
+"""Access to the stored data in ``data/``."""
 
 import json
 import tarfile
@@ -6,13 +6,12 @@ from pathlib import Path
 
 DATA = Path(__file__).parent / "data"
 
-NAMES = {
-    path.stem: json.loads(path.read_text()) for path in sorted(DATA.glob("*.json"))
-}
-"""Release -> section -> its recorded names."""
-
-RELEASES = list(NAMES)
-LATEST = "5c3c2c82"
+RELEASES = [
+    *("cf87a62", "fbbef06", "a1bab741", "7fa615a9", "32a2772e", "15304ff8", "20b2526d"),
+    *("266f7fa0", "d02bd815", "f86e01b3", "e80bf62c", "4929da95", "58671c7d"),
+    *("5c3c2c82", "2545db80"),
+]
+LATEST = RELEASES[-1]
 
 INTERFACES = DATA / "interface"
 """Folder with the Python interface of each release, and the names added since."""
@@ -47,6 +46,7 @@ TRACE_FORMATS = {
     "trace-16": 16,
     "5c3c2c82": 16,
     "trace-17": 17,
+    "2545db80": 17,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -64,6 +64,7 @@ CHECKPOINT_FORMATS = {
     "4929da95": 6,
     "58671c7d": 7,
     "5c3c2c82": 8,
+    "2545db80": 8,
 }
 LONG_TRIAL_FORMATS = {
     "long-trials-0.4.0": 3,
@@ -183,6 +184,7 @@ RAISED_RULES = {
     "4929da95": {},
     "58671c7d": {},
     "5c3c2c82": {},
+    "2545db80": {},
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 

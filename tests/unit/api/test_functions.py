@@ -27,7 +27,7 @@ def _in_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("MPLBACKEND", "agg")
 
 
-def test_import_loads_only_the_import_hook():
+def test_import_loads_no_submodule():
     code = "import sys; old = {*sys.modules}; import dsgd_bench as db; "
     code += "print(*{*sys.modules} - old)"
     done = subprocess.run(
@@ -38,8 +38,7 @@ def test_import_loads_only_the_import_hook():
         for name in done.stdout.split()
         if name.partition(".")[0] not in ("importlib", "types", "warnings")
     }
-    hook = {"dsgd_bench.compat.imports", "dsgd_bench.compat.former_members"}
-    assert loaded == {"dsgd_bench", "dsgd_bench.compat", *hook}
+    assert loaded == {"dsgd_bench"}
 
 
 def test_all_public_names_are_available():

@@ -1,7 +1,6 @@
 """Codec throughput of ``bench codecs``."""
 
 from dsgd_bench.arrays import compiled
-from dsgd_bench.compat.renamed_settings import CODEC_NAMES, former_name
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.spec.argument_types import MIB
@@ -19,7 +18,7 @@ def test_times_every_codec_against_a_copy(capsys):
     assert f"# Kernel path: {compiled.current_path()}" in lines
     foms = parse_foms(lines)
     assert foms.keys() == {
-        f"{way}_share_{former_name(name, CODEC_NAMES)}_{size}"
+        f"{way}_share_{name}_{size}"
         for way in ("encode", "decode")
         for name in (*CODECS, "top_sparse")
         for size in ("64KiB", "128KiB")

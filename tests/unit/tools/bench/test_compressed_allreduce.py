@@ -2,7 +2,6 @@
 
 import pytest
 
-from dsgd_bench.compat.renamed_settings import CODEC_NAMES, former_name
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import AdversarialNetwork
@@ -19,9 +18,7 @@ def test_speedup_follows_the_compression_ratio_on_a_slow_network(capsys):
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1] == " ".join(["dsgd-bench bench codecs", *argv])
     foms = parse_foms(lines)
-    assert foms.keys() == {
-        f"mean_times_faster_{former_name(name, CODEC_NAMES)}_64KiB" for name in CODECS
-    }
+    assert foms.keys() == {f"mean_times_faster_{name}_64KiB" for name in CODECS}
     # at 1 MB/s, only the message size matters
     whole, halved, bits = (
         foms[f"mean_times_faster_{name}_64KiB"][0]
