@@ -68,7 +68,7 @@ API_PAGES = {
     ),
     "docs/reference/api/kit.md": (
         "dsgd_bench.algorithms.kit",
-        [name for name in kit.__all__ if name in vars(kit)],  # without old names
+        kit.__all__,
         "The API for algorithms. [Plug-ins](../../how-to/plugins.md) has examples.",
     ),
     "docs/reference/api/pytorch.md": (

@@ -122,7 +122,6 @@ class SimulatorOptions(BenchmarkOptions):
         )
         add(
             "--algorithm",
-            type=ALGORITHMS.current_name,
             choices=_SERVERLESS_ALGORITHMS,
             default=cls.algorithm,
             help="algorithm to simulate (default: %(default)s)",

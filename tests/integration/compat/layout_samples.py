@@ -21,6 +21,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine_profile import MachineProfile
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import SearchRecord
+from dsgd_bench.study.reuse import input_fingerprints
 from dsgd_bench.study.submission.pilot_job import PilotRequest
 from dsgd_bench.trace.command_record import ConfirmationRecord
 from dsgd_bench.trace.variables import VARIABLES
@@ -106,7 +107,7 @@ def write_searches():
     Path("search.toml").write_text(additions.INPUTS["search.toml"])
     Path("factors.toml").write_text(later_additions.INPUTS["factors.toml"])
     run("tune", "search.toml", "-j1", "--out=tuned.toml")
-    with mock.patch("dsgd_bench.api.sample_factors.write_figure", return_value=None):
+    with mock.patch("dsgd_bench.tools.api.sample_factors.write_figure"):
         run(*later_additions.EFFICIENCY)
     return {
         "tuned study": [*files("tuned.toml"), SearchRecord],
@@ -162,8 +163,6 @@ def write_images():
 
 
 def write_fingerprints():
-    from dsgd_bench.study import input_fingerprints  # not in 15304ff8
-
     input_fingerprints.write(Path(), {("table.csv", "0" * 64): "1" * 64})
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
 

@@ -8,8 +8,6 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-from dsgd_bench.trial.evaluation_team import StopCheck
-
 import dsgd_bench as db
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.fabric.virtual.fabric import World
@@ -62,7 +60,7 @@ def record_stopped(study, kind, measure, method, calls):
     counting = {"autospec": True, "side_effect": getattr(Softmax, method)}
     with (
         mock.patch.object(Softmax, method, **counting) as counted,
-        mock.patch(f"{StopCheck.__module__}.ROUND_SECONDS", 0.0),  # in any release
+        mock.patch("dsgd_bench.trial.scoring.evaluation_team.ROUND_SECONDS", 0.0),
         mock.patch("dsgd_bench.trial.run.LONG_TRAINING_SECONDS", 0.0),
     ):
         if run_trial(study, "results", lambda: counted.call_count >= calls):

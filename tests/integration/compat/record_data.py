@@ -228,7 +228,8 @@ def record_planning_additions():
 def record_job(*arguments):
     """Submit a study to a mock of Slurm that accepts the job and never starts it."""
     with tempfile.TemporaryDirectory() as mocks:
-        for name, output in {"sbatch": "echo 1", "squeue": "", "sacct": ""}.items():
+        outputs = {"sbatch": "echo 1", "squeue": "", "sacct": "", "scontrol": ""}
+        for name, output in outputs.items():
             Path(mocks, name).write_text(f"#!/bin/sh\n{output}\n")
             Path(mocks, name).chmod(0o755)
         subprocess.run(

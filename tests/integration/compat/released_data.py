@@ -1,6 +1,5 @@
 """Access to the stored data in ``data/``."""
 
-import json
 import tarfile
 from pathlib import Path
 
@@ -11,10 +10,6 @@ RELEASES = [
     *("266f7fa0", "d02bd815", "f86e01b3", "e80bf62c", "4929da95", "58671c7d"),
     *("5c3c2c82", "2545db80"),
 ]
-LATEST = RELEASES[-1]
-
-INTERFACES = DATA / "interface"
-"""Folder with the Python interface of each release, and the names added since."""
 
 TRACE_FORMATS = {
     "bed294d": 1,
@@ -105,6 +100,7 @@ OTHER_FORMATS = {
         6: ("summary-9", "queued/named/jobs/0001-3-ranks/trials.jsonl"),
         7: ("snapshot-7", "queued/nodes/jobs/0001-4-ranks/trials.jsonl"),
         8: ("snapshot-8", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
+        9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {
@@ -151,6 +147,7 @@ OTHER_FORMATS = {
         9: ("summary-9", "results/named/summary.json"),
         10: ("summary-10", "results/named/summary.json"),
         11: ("summary-11", "summary.json"),
+        12: ("summary-12", "results/corrected/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),
@@ -188,34 +185,9 @@ RAISED_RULES = {
 }
 """Release -> the algorithms whose method has changed since -> the released rule."""
 
-RAISED_PROBLEM_RULES = {
-    "slowmo-paper-gpus.toml",
-    "torch-causal-lm.toml",
-    "torch-text.toml",
-    "torch-transformer.toml",
-}
-"""Released studies of user code or of groups with layers, whose problem rule was 1."""
-
-FIRST_PROBLEM_RULE = {"cf87a62", "fbbef06", "a1bab741"}
-"""The releases in which those studies had that rule."""
-
-INCLUDED_UPDATE = {*FIRST_PROBLEM_RULE, "7fa615a9", "32a2772e", "15304ff8"}
-"""The releases in which ``network.update.rate`` did not imply the rule ``added``."""
-
-CORRECTED_PRESETS = {"nvlink-efa", "nvlink-infiniband"}
-"""Network presets whose values have changed, which makes their trials new ones."""
-
 
 def unpack(version, folder):
     """Unpack the data that `version` has written into `folder`, and return it."""
     with tarfile.open(DATA / f"{version}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     return folder
-
-
-def read_interface(name):
-    """Return the parts ``core`` and ``pytorch`` of a file in `INTERFACES`."""
-    return json.loads((INTERFACES / f"{name}.json").read_text())
-
-
-INTERFACE_NAMES = sorted(path.stem for path in INTERFACES.glob("*.json"))

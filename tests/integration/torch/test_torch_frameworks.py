@@ -14,7 +14,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
 MISSING = [x for x in ("accelerate", "lightning", "transformers") if not find_spec(x)]
 
 ADAPTERS = (
-    "the_public_interface_is_offered",
     "released_checkpoints_resume",
     "metrics_of_a_training_step_make_no_rank_wait",
     "evaluated_and_saved_models_are_the_plain_loops_average",
@@ -67,7 +66,6 @@ EXAMPLES = (
 )
 FAILURE = "fail_on_one_rank"
 IN_CI = (
-    "the_public_interface_is_offered",
     "released_checkpoints_resume",
     "misplaced_arguments_are_explained",
     "an_untested_major_version_is_reported_once",

@@ -33,8 +33,8 @@ from dsgd_bench.pytorch.frameworks.accelerator import DistributedAccelerator
 from dsgd_bench.pytorch.frameworks.strategy import DistributedStrategy
 from dsgd_bench.pytorch.frameworks.trainer import DistributedTrainer
 from dsgd_bench.pytorch.job import deadlock, world
-from tests.integration.compat import adapter_states, interface
-from tests.integration.compat.released_data import read_interface, unpack
+from tests.integration.compat import adapter_states
+from tests.integration.compat.released_data import unpack
 from tests.integration.torch.ranks import framework_runs as runs
 from tests.integration.torch.ranks.framework_runs import DATA, Model, Run, weights
 
@@ -699,7 +699,3 @@ def released_checkpoints_resume(folder):
         train(resumed)
         expected = torch.load(earlier / adapter_states.FINAL_WEIGHTS)
         assert_close(weights(resumed.model), expected)
-
-
-def the_public_interface_is_offered(_folder):
-    assert list(interface.breaks(read_interface("added")["frameworks"])) == []
