@@ -9,9 +9,8 @@ from msgspec.structs import replace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming, problem_rule
 from dsgd_bench.config.identity import (
-    with_algorithm_defaults,
+    with_defaults,
     with_first_paths,
-    with_problem_defaults,
 )
 from dsgd_bench.plugins import loader
 from dsgd_bench.slowdowns import kind_of
@@ -132,7 +131,7 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
     """
     kept = ("ranks", "algorithm.", *(f"problem.{k}" for k in trial.problem.settings))
     is_named = trial.cell.table == "conditions"
-    complete = with_first_paths(with_algorithm_defaults(with_problem_defaults(trial)))
+    complete = with_first_paths(with_defaults(trial))
     return (
         {
             name: _hashable(value)

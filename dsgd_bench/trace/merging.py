@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.config import naming
+from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.fabric.columns import COLUMN_NAMES, TIME_CATEGORIES
 from dsgd_bench.host import placement
@@ -119,7 +120,7 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     """
     metadata = next(iter(shards.values())).metadata
     arrays = assemble(shards)
-    trial = Trial.from_json(json.dumps(metadata["trial"]))
+    trial = read_stored_trial(metadata["trial"])
     limited = metadata["provenance"].get(PROVENANCE_KEY, {}).get("limited")
     with np.errstate(all="ignore"):  # divergence is a valid result
         target = time_to_target.compute(arrays, trial, interpolate=not limited)
@@ -265,7 +266,7 @@ def assemble(shards: dict[int, Shard]) -> Arrays:
     )
     arrays["serves"] = np.zeros(ranks)
     arrays["serves"][ranks - metadata["servers"] :] = 1.0
-    batch = Trial.from_json(json.dumps(metadata["trial"])).mean_step_batch
+    batch = read_stored_trial(metadata["trial"]).mean_step_batch
     _add_evaluations(arrays, shards, ranks, batch)
     _add_pairs(arrays, shards)
     _add_markers(arrays, shards)

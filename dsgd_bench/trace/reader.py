@@ -13,13 +13,12 @@ import msgspec
 from numpy.typing import NDArray
 
 from dsgd_bench.algorithms.facts import Bound
-from dsgd_bench.config import identity
+from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.errors import AccessError, TraceError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.spec.schema import did_you_mean
-from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import legacy, safe_read, shapes
 from dsgd_bench.trace.time_to_target import TimeToTarget
 from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
@@ -93,8 +92,7 @@ class Trace:
             legacy.add_missing_variables(self._arrays, int(schema), ranks, kind)
 
     def _read_attributes(self, attributes: dict[str, Any]) -> None:
-        trial = Trial.from_json(attributes["dsgd_trial"])
-        self.trial = identity.with_current_settings(trial)
+        self.trial = read_stored_trial(attributes["dsgd_trial"])
         self.study = str(attributes["dsgd_study"])
         self.status = str(attributes["dsgd_status"])
         self.reason = str(attributes["dsgd_reason"])

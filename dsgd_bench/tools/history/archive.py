@@ -26,6 +26,7 @@ from dsgd_bench.analysis.metrics.run_record import (
 )
 from dsgd_bench.analysis.regressions import start_time
 from dsgd_bench.config import identity
+from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, user_text
 from dsgd_bench.io.escape import printable
@@ -283,7 +284,7 @@ def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, An
             read_record(folder.parent).describe(trial) if trial.benchmark else trial
         )
         settings = policy.trial(json.loads(described.to_json()))
-        published = Trial.from_json(json.dumps(settings))
+        published = read_stored_trial(settings)
         provenance = policy.provenance_facts(flatten_provenance(run.provenance))
         labels = run.trial
         if identity.trial_id(published) != identity.trial_id(trial):
@@ -357,7 +358,7 @@ def _decode_string_map(text: str) -> dict[str, str]:
 
 def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
     """Convert a database record to a `RunMetrics`, like one read from a trace."""
-    trial = identity.with_current_settings(Trial.from_json(record["trial"]))
+    trial = read_stored_trial(record["trial"])
     provenance = _decode_string_map(record["provenance"])
     info = trial_info(trial, record["study"], record["links"])
     if config_id := provenance.pop(ORIGINAL_CONFIG_KEY, ""):

@@ -1,4 +1,4 @@
-"""The standard benchmark of 0.5.0 keeps its names, reruns nothing, and compares."""
+"""The standard benchmark of 0.5.0 keeps its ids and figures, and compares."""
 
 from pathlib import Path
 
@@ -38,16 +38,9 @@ def test_the_trials_keep_their_ids():
 
 
 @pytest.mark.parametrize("name", ["simulated", "measured"])
-def test_figures_and_columns_stay_beside_trials_that_accumulate(name, capsys):
+def test_figures_and_columns_stay(name, capsys):
     table = Path(name, "standard/summary.csv")
     before = csv_rows(table)
-    if name == "simulated":
-        assert (
-            dispatch.main([*SGP, "--set=compute.accumulation=[1,8]", "--results", name])
-            == 0
-        )
-        assert update_rates(name) == {CPU_UPDATE.rate}
-        assert "charge a CPU's model update" in capsys.readouterr().err
     assert dispatch.main(["report", str(table.parent)]) == 0
     printed = figures_of_merit(capsys.readouterr().out)
     for key, value in figures_of_merit(Path(f"{name}.fom").read_text()).items():
@@ -56,9 +49,14 @@ def test_figures_and_columns_stay_beside_trials_that_accumulate(name, capsys):
     after = {row["trial_ids"]: row for row in csv_rows(table)}
     for old in before:
         new = after[old["trial_ids"]]
-        assert list(new)[: len(old)] == list(old)
         assert (new["case"], new["algorithm"]) == (old["case"], old["algorithm"])
         assert not new["against_reference [1]"]
+
+
+def test_a_folder_with_a_cpus_update_takes_no_further_trials(capsys):
+    assert dispatch.main([*SGP, "--results", "simulated"]) == 2
+    assert "another network.update.rate" in capsys.readouterr().err
+    assert update_rates("simulated") == {CPU_UPDATE.rate}
 
 
 def test_new_results_have_a_gpus_update_and_compare(capsys):

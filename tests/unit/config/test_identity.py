@@ -13,6 +13,7 @@ from dsgd_bench import config, report
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import identity, naming, read_study
 from dsgd_bench.config.identity import non_default_values, trial_id
+from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.io.trial_folder import (
     JOB,
     READY,
@@ -296,10 +297,10 @@ def test_renamed_setting_keeps_the_id():
         now = read_trial(
             algorithm=AlgorithmSpec("osgp", {"weights": not biased, "tau": 2})
         )
-        assert trial_id(then) == trial_id(now)
+        assert trial_id(read_stored_trial(then.to_json())) == trial_id(now)
     plain = read_trial(algorithm=AlgorithmSpec("osgp"))
     then = read_trial(algorithm=AlgorithmSpec("osgp", {"biased": False}))
-    assert trial_id(then) == trial_id(plain)
+    assert trial_id(read_stored_trial(then.to_stored())) == trial_id(plain)
 
 
 def test_trace_with_a_former_setting_is_read_with_the_current_one(tmp_path):
