@@ -308,8 +308,8 @@ class Algorithm(Facts):
     @property
     def summary(self) -> str:
         """First line of the module docstring."""
-        doc = inspect.getdoc(inspect.getmodule(self.steps)) or ""
-        return doc.partition("\n")[0]
+        scope = getattr(inspect.unwrap(self.steps), "__globals__", {})
+        return inspect.cleandoc(scope.get("__doc__") or "").partition("\n")[0]
 
     @property
     def is_plugin(self) -> bool:

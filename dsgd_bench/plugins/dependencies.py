@@ -148,7 +148,7 @@ def module_hash(path: Path | None) -> str:
         return ""
 
 
-def user_modules(location: str, text: str) -> dict[str, Path]:
+def user_modules(location: str, text: str, root: Path | None = None) -> dict[str, Path]:
     """Return the user's modules that loading a plug-in may import, by name.
 
     Parameters
@@ -158,7 +158,10 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
         included with its parent packages.
     text : str
         The source of the file; not used for a module.
+    root : Path, optional
+        A folder that is searched first for a module and its imports.
     """
+    script = str(root / "__main__.py") if root else location
     is_file = location.endswith(".py")
     own_package = "" if is_file else location.partition(".")[0]
     pending = list(_imported_names(text, "")) if is_file else [location]
@@ -169,18 +172,33 @@ def user_modules(location: str, text: str) -> dict[str, Path]:
         name = pending.pop()
         top = name.partition(".")[0]
         if top not in is_user_package:
-            is_user_package[top] = _is_user_package(top, own_package, location)
+            is_user_package[top] = _is_user_package(top, own_package, script)
         if name in seen or not is_user_package[top]:
             continue
         seen.add(name)
         pending.append(name.rpartition(".")[0] or name)
-        path = find_module(name, location)
+        path = find_module(name, script)
         if path is not None and path.suffix == ".py":
             modules[name] = path
             package = name if path.name == "__init__.py" else name.rpartition(".")[0]
             with suppress(OSError):
                 pending += _imported_names(path.read_bytes(), package)
     return dict(sorted(modules.items()))
+
+
+def count_relative_levels(text: str) -> int:
+    """Return the packages around a file that its unconditional imports need."""
+    pending: list[ast.AST] = []
+    with suppress(SyntaxError, ValueError, RecursionError):  # its import reports that
+        pending.append(ast.parse(text))
+    levels = 0
+    while pending:
+        node = pending.pop()
+        if isinstance(node, ast.ImportFrom):
+            levels = max(levels, node.level)
+        elif not isinstance(node, ast.If | ast.Try | ast.expr):
+            pending += ast.iter_child_nodes(node)
+    return levels
 
 
 def _is_user_package(top: str, own_package: str, plugin: str) -> bool:

@@ -303,10 +303,24 @@ def _current_source(location: str, folder: Path | None) -> PluginSource:
     file = _read_file_source(location, folder) if location.endswith(".py") else None
     if frozen := _frozen_sources.get(file.place if file else location):
         return frozen
-    modules = (
-        _evict_edited(file.place, file.text) if file else _evict_edited(location, "")
-    )
-    return add_modules(file or _read_module_source(location), modules)
+    importlib.invalidate_caches()  # a module may have been created a moment ago
+    if file is None:
+        root, path = _locate_module(location, folder)
+        source = PluginSource(location, _read_source_text(str(path)))
+        return add_modules(source, _evict_edited(location, "", root))
+    name, root = _find_package(file)
+    return add_modules(file, _evict_edited(name, file.text, root))
+
+
+def _find_package(file: PluginSource) -> tuple[str, Path | None]:
+    """Return a file's module name and root if it imports relatively; else its path."""
+    from dsgd_bench.plugins.dependencies import count_relative_levels
+
+    path, levels = Path(file.place), count_relative_levels(file.text)
+    for root in path.parents[levels:] if levels else ():
+        if not (root / "__init__.py").is_file():
+            return ".".join(path.relative_to(root).with_suffix("").parts), root
+    return file.place, None
 
 
 def _check_imports(source: PluginSource) -> None:
@@ -335,15 +349,13 @@ def _check_imports(source: PluginSource) -> None:
         )
 
 
-def _evict_edited(location: str, text: str) -> dict[str, Path]:
+def _evict_edited(
+    location: str, text: str, root: Path | None = None
+) -> dict[str, Path]:
     """Evict a plug-in's modules if one was edited; return their files by name."""
-    from dsgd_bench.plugins import (
-        dependencies,
-        reloading,  # few ranks need them
-    )
+    from dsgd_bench.plugins import dependencies, reloading  # few ranks need them
 
-    importlib.invalidate_caches()  # a module may have been created a moment ago
-    modules = dependencies.user_modules(location, text)
+    modules = dependencies.user_modules(location, text, root)
     reloading.evict_edited(modules)
     return modules
 
@@ -367,16 +379,26 @@ def _read_file_source(location: str, folder: Path | None) -> PluginSource:
 
 
 def _read_source_text(location: str) -> str:
-    """Return the source of a file or an installed module."""
+    """Return the source of a file or a module."""
     if not location.endswith(".py"):
-        return _read_module_source(location).text
+        location = str(_locate_module(location)[1])
     try:
         return user_text.read(Path(location))
     except ConfigError as error:
         raise ConfigError(f"{location} {error}") from None
 
 
-def _read_module_source(module_name: str) -> PluginSource:
+def _locate_module(
+    module_name: str, folder: Path | None = None
+) -> tuple[Path | None, Path]:
+    """Return the folder that `sys.path` lacks for a module, if any, and its file."""
+    from dsgd_bench.plugins.dependencies import find_module
+
+    if find_module(module_name) is None:
+        for root in (folder or Path()).resolve(), Path.cwd():
+            path = find_module(module_name, str(root / "__main__.py"))
+            if path and path.suffix == ".py":
+                return root, path
     try:
         spec = importlib.util.find_spec(module_name)
     except Exception as error:  # find_spec imports the parent packages
@@ -386,10 +408,10 @@ def _read_module_source(module_name: str) -> PluginSource:
         spec = None
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         raise ConfigError(
-            f"there is no module {module_name} in this environment: "
+            f"there is no module {module_name} in this environment or in {Path.cwd()}: "
             "install it for every rank, or refer to a file as 'file.py:name'"
         )
-    return PluginSource(module_name, _read_source_text(spec.origin))
+    return None, Path(spec.origin)
 
 
 def _import_source(digest: str) -> ModuleType:
@@ -400,26 +422,12 @@ def _import_source(digest: str) -> ModuleType:
         _check_imports(source)
         try:
             with preserve_cpu_mask(), project.building():
-                if source.place.endswith(".py"):
-                    module = _execute_file(project, f"dsgd_bench_own_{digest}")
-                else:
-                    module = importlib.import_module(source.place)
+                module = project.import_plugin()
         except (Exception, SystemExit) as error:  # user code may raise anything
             del _projects[digest]
             raise _plugin_error(source.place, error) from error
         _modules[project] = module
     return _modules[project]
-
-
-def _execute_file(project: "Project", name: str) -> ModuleType:
-    module = sys.modules[name] = ModuleType(name)  # classes look up their module there
-    module.__package__ = ""
-    try:
-        project.execute(module, project.source.place, project.source.text)
-    except BaseException:
-        del sys.modules[name]
-        raise
-    return module
 
 
 def _plugin_error(location: str, error: BaseException) -> ConfigError:
@@ -437,10 +445,11 @@ def _remedy(location: str, error: BaseException) -> str:
         return EXIT_REMEDY
     if not location.endswith(".py") or not isinstance(error, ImportError):
         return "fix the error"
-    if not error.name and "relative import" in str(error):
+    is_local = error.name and Path(error.name.partition(".")[0]).is_dir()
+    if is_local or "relative import" in str(error):
         return (
-            "a plug-in file is not loaded as part of a package; refer to it as "
-            "'package.module:name'"
+            "if the file is part of a package, refer to it as 'package.module:name' "
+            "in the project's root folder"
         )
     return "fix the error"
 

@@ -8,6 +8,9 @@ A package is *private* if the process itself would import other code under its n
 none. Its modules are in `sys.modules` only inside the block, so two plug-ins may each
 have a ``model.py``. They run the source that is stored in the trial, if there is one.
 
+The plug-in's file is a private module with the file's name, under which pickles and
+child processes find it. A module of a package runs as under ``python -m``.
+
 Nothing in `importlib` is replaced. The project is a finder on `sys.meta_path`, and its
 modules get `import_views`. A file that a library loads by its path is noticed only if
 the library adds its module to `sys.modules`.
@@ -93,7 +96,8 @@ class Project:
         self._searching: set[str] = set()
         self._modules: dict[str, ModuleType] = {}
         self._withheld: dict[str, ModuleType] = {}
-        folder = dependencies.extra_folder(source.place)
+        self._name = self._find_module_name()
+        folder = self._find_root()
         self._path, self._argv = [str(folder)] if folder else [], [source.place]
         self._builtins = vars(builtins) | {"__import__": self._import_statement}
         self._depth, self._lock = 0, threading.RLock()
@@ -127,6 +131,19 @@ class Project:
             self._is_building = was_building
         if self._folder_after_import is None:
             self._folder_after_import = self.working_folder
+
+    def import_plugin(self) -> ModuleType:
+        """Execute the plug-in's file or module; call this inside `building`."""
+        if self._name:
+            return importlib.import_module(self._name)
+        name, place = self._name_script(), self.source.place
+        self._private.add(name)
+        self._hide({name})
+        self._has_imported = True
+        module = sys.modules[name] = ModuleType(name)
+        module.__package__, module.__spec__ = "", ModuleSpec(name, None, origin=place)
+        self.execute(module, place, self.source.text)
+        return module
 
     def execute(self, module: ModuleType, file: str, text: str) -> None:
         """Run source in a module whose lines appear in tracebacks on any host."""
@@ -179,6 +196,45 @@ class Project:
             return self._search(name, path)
         finally:
             self._searching.discard(name)
+
+    def _find_module_name(self) -> str:
+        """Return the name under which the plug-in is imported; "" for a script."""
+        place = self.source.place
+        if not place.endswith(".py"):
+            return place
+        for name, file in self._files.items():
+            if "." in name and str(file) == place:
+                is_relative = dependencies.count_relative_levels(self.source.text)
+                return name if is_relative else ""
+        return ""
+
+    def _find_root(self) -> Path | None:
+        """Return the folder that the plug-in needs at the start of `sys.path`."""
+        if not self._name:
+            return dependencies.extra_folder(self.source.place)
+        file = self._files.get(self._name)
+        if file is None or self._name.partition(".")[0] not in self._private:
+            return None
+        depth = self._name.count(".") + (file.name == "__init__.py")
+        return file.parents[min(depth, len(file.parents) - 1)]
+
+    def _name_script(self) -> str:
+        """Return the file's name, unless an import of that name means another module.
+
+        A script that its own modules import is executed twice, as under Python.
+        """
+        stem = Path(self.source.place).stem
+        taken = {name.partition(".")[0] for name in self._files}
+        taken |= {"__main__", "dsgd_bench", *sys.stdlib_module_names}
+        others = locate(find_spec(stem)) + locate(find_spec(stem, self._outer.path))
+        is_library = any(
+            file.endswith("/__init__.py") or not self._is_own(file)
+            for file in others
+            if file != self.source.place
+        )
+        if is_library or stem in taken or "." in stem:
+            return f"dsgd_bench_own_{stem.replace('.', '_')}"
+        return stem
 
     def _search(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
         if path is None and name not in self._private:

@@ -50,6 +50,7 @@ from dsgd_bench.problems.pytorch.classification import (
     RegressionTask,
     checked_shape,
 )
+from dsgd_bench.problems.pytorch.denominators import uncompiled
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import (
     build_module,
@@ -199,7 +200,8 @@ class TorchProblem(ProblemExtras):
         self._position: tuple[int, int] | None = None
         self._loaded: tuple[int, bytes, Batch] | None = None
         if self.can_run:
-            self._probe()
+            with uncompiled():  # PyTorch compiles a function for only eight shapes
+                self._probe()
             if usage.is_marked:
                 self._hide_markers(flat)
 
@@ -278,8 +280,9 @@ class TorchProblem(ProblemExtras):
         """
         if not self._least_batch:
             size = 2 if self._buffers.norms and self._usage.batch > 2 else 1
-            while size < self._probe_batch and not self._accepts_batch(size):
-                size = min(2 * size, self._probe_batch)
+            with uncompiled():
+                while size < self._probe_batch and not self._accepts_batch(size):
+                    size = min(2 * size, self._probe_batch)
             self._least_batch = size
         return self._least_batch
 

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from torch.nn.functional import cross_entropy, mse_loss
 
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems import text
 from dsgd_bench.problems.base import ACCURACY, MetricInfo
 from dsgd_bench.problems.data import LabeledData
@@ -129,14 +130,15 @@ class ClassificationTask:
         if data.labels.ndim > 1:
             self.labels = text.section_labels(len(data.labels))
         self._name, self._shape, self._classes = name, shape, data.classes
-        self._placement = placement
+        self._placement, self._project = placement, loader.running(name)
 
     def forward(self, batch: Batch) -> torch.Tensor:
         """Return the logits, in the model's element type."""
         (inputs,) = batch.args
         if not inputs.is_floating_point():  # byte tokens
             inputs = inputs.long()
-        with self._placement.autocast():
+        # torch.compile imports the module that defines a layer.
+        with self._project, self._placement.autocast():
             logits = logits_of(self.module(inputs))
         self._check_logits(logits, tuple(batch.target.shape))
         return logits.to(self._placement.dtype)

@@ -68,7 +68,7 @@ class Denominators:
 
 
 def uncompiled() -> AbstractContextManager[Any]:
-    """Return a context without compilation, which would include an observer."""
+    """Return a context in which `torch.compile` has no effect, for probes."""
     if "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance"):
         stance: AbstractContextManager[Any] = torch.compiler.set_stance("force_eager")
         return stance

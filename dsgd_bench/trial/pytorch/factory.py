@@ -39,10 +39,12 @@ def named_parameters(problem: Problem, x: Array) -> Parameters:
     trained = _trained_parameters(problem)
     names = list(trained) or [str(index) for index in range(len(problem.shapes))]
     parts = as_tensor(x).split([math.prod(shape) for shape in problem.shapes])
-    return {
-        name: torch.nn.Parameter(part.view(shape))
-        for name, part, shape in zip(names, parts, problem.shapes, strict=True)
-    }
+    parameters = {}
+    for name, part, shape in zip(names, parts, problem.shapes, strict=True):
+        parameters[name] = torch.nn.Parameter(part.view(shape))
+        if name in trained:  # an optimizer may read marks such as _no_weight_decay
+            vars(parameters[name]).update(vars(trained[name]))
+    return parameters
 
 
 def _module_of(problem: Problem) -> torch.nn.Module:

@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import pickle
 import runpy
 import shutil
 import sys
@@ -371,6 +372,59 @@ def test_two_projects_keep_their_equally_named_modules():
         read_trials(kinds)
     write("b/train.py", PROBLEM.format(BY_NAME) + "# the large one")
     assert sorted(map(count_parameters, 2 * read_trials(kinds))) == [3, 3, 5, 5]
+
+
+PICKLING = """
+import pickle
+class Example: size = {}
+def f(): return pickle.dumps(Example), pickle.loads(pickle.dumps(Example)).size
+"""
+
+
+def test_equally_named_files_are_each_pickled_under_that_name(monkeypatch):
+    write("a/zoo.py", PICKLING.format(3))
+    write("b/zoo.py", PICKLING.format(5))
+    monkeypatch.syspath_prepend(Path("a").absolute())
+    pickled = pickle.dumps(importlib.import_module("zoo").Example)
+    before = describe_process()
+    for name, size in 2 * [("b/zoo.py:f", 5), ("a/zoo.py:f", 3)]:
+        function = loader.load(name)
+        with loader.running(name):
+            assert function() == (pickled, size)
+    assert describe_process() == before
+
+
+@pytest.mark.parametrize("name", ["msgspec", "colorsys"])
+def test_a_file_may_import_the_library_of_its_name(name):
+    write(f"work/{name}.py", f"import {name}\ndef f(): return {name}.__name__")
+    function = loader.load(f"work/{name}.py:f")
+    assert function() == name != function.__module__
+
+
+def test_a_module_may_import_the_script():
+    write("work/train.py", "import zoo\nSIZE = 3\ndef f(): return zoo.SIZE")
+    write("work/zoo.py", "from train import SIZE")
+    assert loader.load("work/train.py:f")() == 3
+
+
+@pytest.mark.parametrize("kind", ["zoo/run/train.py:Bowl", "zoo.run.train:Bowl"])
+@pytest.mark.parametrize("has_init", [True, False])
+def test_a_package_in_the_working_directory_is_found(kind, has_init, monkeypatch):
+    monkeypatch.setattr(sys, "path", [entry for entry in sys.path if entry])
+    line = "from .. import base; net = importlib.import_module('zoo.net')"
+    write("zoo/run/train.py", PROBLEM.format(line))
+    for file in ["base.py", "__init__.py"] if has_init else ["base.py"]:
+        write(f"zoo/{file}", "")
+    before, trials = describe_process(), []
+    for size in (3, 5):
+        write("zoo/net.py", f"SIZE = {size}")
+        trials += read_trials(kind)
+        assert count_parameters(trials[-1]) == size
+    assert describe_process() == before
+
+    shutil.rmtree("zoo")
+    monkeypatch.setattr(loader, "_projects", {})  # as on another host
+    assert list(map(count_parameters, trials)) == [3, 5]
 
 
 def test_a_library_does_not_get_a_sibling_with_a_standard_name(monkeypatch):
