@@ -51,7 +51,7 @@ def read_runs(study: Study, folder: Path) -> list[RunMetrics]:
         run
         for reported in report.read_report(folder, viewpoint=own).studies
         if reported.folder == folder and reported.simulated == simulated
-        for run in reported.selected.runs
+        for run in reported.selected.rows
     ]
 
 

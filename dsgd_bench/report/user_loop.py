@@ -45,7 +45,7 @@ class LoopReport(StudyReport):
     @classmethod
     def of(cls, collected: CollectedTrials) -> "LoopReport":
         """Analyze the runs collected from one folder."""
-        configs = tuple(compare_configs(group_runs(collected.runs)))
+        configs = tuple(compare_configs(group_runs(collected.rows)))
         return cls(
             collected.name,
             configs,
@@ -75,11 +75,11 @@ class LoopReport(StudyReport):
         """The name and the shared settings: "runs, training loop: a.py, 4 ranks"."""
         parts = []
         for name, describe in _HEADING_FORMATS.items():
-            values = {run.trial.factors.get(name) for run in self.runs}
+            values = {run.trial.factors.get(name) for run in self.rows}
             if len(values) == 1:
                 parts.append(describe(str(values.pop())))
         settings = f"{self.name}: {', '.join(parts)}".removesuffix(": ")
-        return "; ".join([settings, *describe_platform(self.runs)])
+        return "; ".join([settings, *describe_platform(self.rows)])
 
     @property
     def findings(self) -> list[str]:

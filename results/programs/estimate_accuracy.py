@@ -59,7 +59,7 @@ def simulate_runs(folder: Path, draws: int) -> Runs:
         for config in list_candidates(column.verdict.configs)
         if (record := config.group.first.seed_record)
     }
-    ids = {x.trial.id for x in first.runs if x.trial.config_id in rows}
+    ids = {x.trial.id for x in first.rows if x.trial.config_id in rows}
     trials = [trial for trial in study.trials if trial_id(trial) in ids]
 
     os.environ[SEEDS_VARIABLE] = "0"
@@ -69,7 +69,7 @@ def simulate_runs(folder: Path, draws: int) -> Runs:
         seeded = tuple(structs.replace(trial, seed=1 + draw) for trial in trials)
         db.simulate(structs.replace(study, trials=seeded, tables={}), results=results)
         (drawn,) = read_report(results / "sweep").studies
-        for run in drawn.runs:
+        for run in drawn.rows:
             condition, record = rows[run.trial.config_id]
             path = drawn.traces[run.trial.id]
             error = measure_throughput_error(open_trace(path))

@@ -43,7 +43,7 @@ SLOWER = 4
 
 def run_rows(results: db.Results) -> Iterator[Row]:
     """Yield one row per run."""
-    for run in (run for study in results.report.studies for run in study.runs):
+    for run in (run for study in results.report.studies for run in study.rows):
         shares = run.failures.shares if run.failures else {}
         mean_seconds = run.trial.factors.get("failures.mean_seconds", 0)
         yield {

@@ -246,7 +246,7 @@ def evaluate(name: str) -> dict[str, object]:
     for finding in results.findings:
         groups = [finding.hosts] if finding.hosts else finding.groups
         found.append(f"{finding.fault} {' / '.join(map(format_hostlist, groups))}")
-    runs = results.report.studies[0].runs
+    runs = results.report.studies[0].rows
     probes = [run.provenance[PROBE_KEY] for run in runs if PROBE_KEY in run.provenance]
     return {
         "cluster": name,

@@ -90,7 +90,7 @@ def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
         decide_results(results)
     report = read_report(results / "sweep")
     (study,) = report.studies
-    runs = study.runs
+    runs = study.rows
     times: list[Record] = [
         {
             "command": command,

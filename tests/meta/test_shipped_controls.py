@@ -184,7 +184,7 @@ def test_smoke_ranks_every_algorithm_and_balancing_keeps_up(ranks, tmp_path):
         progress=False,
     )
     (study,) = found.report.studies
-    runs = {run.trial.algorithm: run for run in study.runs}
+    runs = {run.trial.algorithm: run for run in study.rows}
     assert not any(trial.failed for trial in study.verified)
     assert not study.control_warning
     assert all(run.reached for kind, run in runs.items() if kind != "independent")

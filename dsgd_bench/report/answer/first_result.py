@@ -24,7 +24,7 @@ SHORT_WARNINGS = {
 
 def format_first_result(study: StudyReport) -> str:
     """Summarize a verified study with one condition, which has just run."""
-    trial, platform = study.runs[0].trial, describe_platform(study.runs)[0]
+    trial, platform = study.rows[0].trial, describe_platform(study.rows)[0]
     state = f"The installation works: {platform}, {trial.ranks} ranks, all checks pass."
     kinds = {warning.kind for warning in study.warnings}
     lines = [

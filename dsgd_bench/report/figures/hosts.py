@@ -52,7 +52,7 @@ def list_speeds(study: StudyReport) -> list[HostSpeed]:
         return []
     if len(set(hosts)) == 1:
         hosts = tuple(f"rank {rank}" for rank in range(len(hosts)))
-    batch = study.runs[0].trial.factors["problem.batch"]
+    batch = study.rows[0].trial.factors["problem.batch"]
     seconds = dict.fromkeys(hosts, 0.0)
     for host, per_sample in zip(hosts, diagnosis.sample_seconds, strict=False):
         seconds[host] = max(seconds[host], batch * per_sample)

@@ -150,7 +150,7 @@ def _plot_speedups(
 
 def _stable_curves(study: StudyReport) -> list[ScalingCurve]:
     """Return the curves without diverging runs, which would flatten all others."""
-    return scaling_curves([run for run in study.runs if not is_diverging(run)])
+    return scaling_curves([run for run in study.rows if not is_diverging(run)])
 
 
 def records(curves: Sequence[ScalingCurve]) -> list[Record]:

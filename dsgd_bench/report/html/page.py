@@ -95,7 +95,7 @@ def render_summary(studies: Sequence[StudyReport]) -> str:
 
 def _is_folded(study: StudyReport) -> bool:
     """Return whether a study trains to a target, so that its opening says enough."""
-    return type(study) is StudyReport and any(run.trial.target for run in study.runs)
+    return type(study) is StudyReport and any(run.trial.target for run in study.rows)
 
 
 def _warning_texts(study: StudyReport) -> list[str]:

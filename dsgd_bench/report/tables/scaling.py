@@ -36,7 +36,7 @@ COLUMNS = (
 
 def build_table(study: StudyReport) -> ReportTable | None:
     """Return the table of one study; None if it does not vary workers and gradients."""
-    all_curves = scaling_curves(study.runs)
+    all_curves = scaling_curves(study.rows)
     cells: list[tuple[str, ...]] = []
     block_starts = []
     for _, algorithm_curves in groupby(all_curves, lambda curve: curve.algorithm):
@@ -49,7 +49,7 @@ def build_table(study: StudyReport) -> ReportTable | None:
 
 def notes(study: StudyReport) -> list[str]:
     """Return the explanatory notes printed below the table."""
-    all_curves = scaling_curves(study.runs)
+    all_curves = scaling_curves(study.rows)
     at, base = format_number(target_excess(all_curves)), reference_curve(all_curves)
     return [
         "excess loss: the loss minus the minimum loss, averaged over the run; shown for"

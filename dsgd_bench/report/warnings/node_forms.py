@@ -43,7 +43,7 @@ def check_single_worker(runs: Sequence[RunMetrics]) -> Iterator[str]:
 
 def check_omitted_forms(collected: CollectedTrials) -> Iterator[str]:
     """Name the algorithms of which the probes have left out one of the two forms."""
-    sizes = {run.trial.ranks for run in collected.runs}
+    sizes = {run.trial.ranks for run in collected.rows}
     for is_per_node, form in (True, NAME), (False, "a worker per rank"):
         names = {
             name_kind(trial.cell.row.partition(", ")[0])

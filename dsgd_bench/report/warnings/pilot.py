@@ -32,7 +32,7 @@ def check_early_target(collected: CollectedTrials) -> Iterator[str]:
     """Warn if a workload's pilot does not suit its trials on more than 8 ranks."""
     trials = [
         run.trial
-        for run in collected.runs
+        for run in collected.rows
         if run.trial.ranks > MAX_EARLY_RANKS
         and run.trial.factors.get("problem.kind") == "torch"
         and "pilot" in run.trial.origins.values()
@@ -66,7 +66,7 @@ def check_early_target(collected: CollectedTrials) -> Iterator[str]:
 def check_kept_target(collected: CollectedTrials) -> Iterator[str]:
     """Warn if the target has the steps that only an earlier command has asked for."""
     ids = {
-        x.trial.id for x in collected.runs if x.trial.origins.get("target") == "pilot"
+        x.trial.id for x in collected.rows if x.trial.origins.get("target") == "pilot"
     }
     commands = []
     with suppress(TraceError):  # the selection reports a damaged record
@@ -87,7 +87,7 @@ def check_plateau(collected: CollectedTrials) -> Iterator[str]:
     """Warn if the pilot's seeds have shown that its target lies on a plateau."""
     targets = {
         run.trial.factors.get("measure.target.loss")
-        for run in collected.runs
+        for run in collected.rows
         if run.trial.origins.get("target") == "pilot"
     }
     records = pilot_record.read_all(collected.folder) if targets else ()
@@ -97,7 +97,7 @@ def check_plateau(collected: CollectedTrials) -> Iterator[str]:
 
 def check_failed_searches(collected: CollectedTrials) -> Iterator[str]:
     """Name each algorithm whose search or check of the learning rate has failed."""
-    trials = [x.trial for x in collected.runs if x.trial.origins.get("rate") == "pilot"]
+    trials = [x.trial for x in collected.rows if x.trial.origins.get("rate") == "pilot"]
     records = pilot_record.read_all(collected.folder) if trials else ()
     failures = [failure for record in records for failure in record.failures]
     reasons: dict[tuple[str, int], str] = {}
@@ -179,7 +179,7 @@ def check_unsearched_period(collected: CollectedTrials) -> Iterator[str]:
     """Name the algorithms with local steps, whose period the pilot does not search."""
     names = {
         name_kind(run.trial.algorithm)
-        for run in collected.runs
+        for run in collected.rows
         if (run.trial.factors.get("algorithm.every") or 1) > 1
         and run.trial.origins.get("rate") == "pilot"
     }

@@ -106,7 +106,7 @@ def read_runs(folder: Path) -> RunSet:
                 "their runs side by side"
             )
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
-        completed = [run for run in study.runs if run.status != "crashed"]
+        completed = [run for run in study.rows if run.status != "crashed"]
         runs += [
             run.at_first_crossing()
             for run in completed
@@ -116,7 +116,7 @@ def read_runs(folder: Path) -> RunSet:
         states += study.states.values()
         states += [TrialOutcome.MISSING] * len(study.missing)
         traces |= study.traces
-        crashed += [run for run in study.runs if run.status == "crashed"]
+        crashed += [run for run in study.rows if run.status == "crashed"]
         trials = (run.trial for run in sorted(completed, key=start_time))
         for ranks, latest in {x.ranks: x.id for x in trials if x.id in valid}.items():
             omitted[latest] = [x for x in study.omitted if x[0].mpi_ranks == ranks]

@@ -30,7 +30,7 @@ def simulate_form(
         results = db.simulate(
             tables, profile=cell.network, results=folder, progress=False
         )
-        (run,) = results.report.studies[0].runs
+        (run,) = results.report.studies[0].rows
     if run.marked and run.marked.status != "valid" and seconds < 8 * SECONDS:
         return simulate_form(cell, form, 2 * seconds)
     if run.marked is None or run.marked.status != "valid":

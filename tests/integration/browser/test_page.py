@@ -333,7 +333,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         )
     ]
     runs = [replace(run, trial=replace(run.trial, slowdown="s" * 80)) for run in runs]
-    study = StudyReport.of(CollectedTrials(Path("n" * 80), runs=runs))
+    study = StudyReport.of(CollectedTrials(Path("n" * 80), rows=runs))
     (folder / "long.html").write_text(page.render([study], "", []))
     leaders, winners, first, conditions, needed = visit(
         UNCLIPPED

@@ -28,7 +28,7 @@ def folder(tmp_path, monkeypatch, no_figures):
 
 def batches(results):
     (study,) = results.report.studies
-    return [run.trial.factors[KEY] for run in study.runs]
+    return [run.trial.factors[KEY] for run in study.rows]
 
 
 def test_the_ids_do_not_depend_on_it():

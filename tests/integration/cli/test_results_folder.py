@@ -79,7 +79,7 @@ def simulate(options=""):
 
 def list_factor(key, studies=None):
     studies = studies or db.load(FOLDER).report.studies
-    return [study.runs[0].trial.factors[key] for study in studies]
+    return [study.rows[0].trial.factors[key] for study in studies]
 
 
 @pytest.mark.parametrize("is_reversed", [False, True])
@@ -173,7 +173,7 @@ def test_each_model_keeps_its_latest_settings(capsys):
 
 
 def list_targets(runs):
-    return {find_target(run.trial) for run in runs.runs}
+    return {find_target(run.trial) for run in runs.rows}
 
 
 @pytest.mark.slow

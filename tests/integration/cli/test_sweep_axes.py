@@ -67,7 +67,7 @@ def report_without_running(overrides):
 
 
 def list_fom_names(study):
-    return {line.split()[1] for line in fom_lines(study.runs, [], [])}
+    return {line.split()[1] for line in fom_lines(study.rows, [], [])}
 
 
 def check_table(study):
@@ -103,7 +103,7 @@ def test_every_simulated_trial_is_valid(seed, tmp_path, no_figures):
     arguments = ["simulate", "sweep", "-j", "1", f"--results={tmp_path}", *options]
     assert dispatch.main(arguments) in (0, 4)
     (study,) = read_report(tmp_path / "sweep").studies
-    assert len(study.verified) == len(study.runs)
+    assert len(study.verified) == len(study.rows)
     assert not any(trial.failed for trial in study.verified)
     check_table(study)
     with (tmp_path / "sweep/summary.csv").open() as file:

@@ -14,8 +14,8 @@ EVERY_FIXTURE = pytest.mark.parametrize(
 @EVERY_FIXTURE
 def test_the_mistaken_target_is_read_but_left_out(fixture, tmp_path):
     (study,) = db.load(unpack(fixture, tmp_path) / "results").report.studies
-    assert (len(study.runs), study.left_out) == (6, 2)
-    selected = {(run.trial.ranks, run.trial.target) for run in study.selected.runs}
+    assert (len(study.rows), study.left_out) == (6, 2)
+    selected = {(run.trial.ranks, run.trial.target) for run in study.selected.rows}
     assert selected == {(2, "loss ≤ 1.7"), (3, "loss ≤ 1.7")}
 
 

@@ -37,7 +37,7 @@ def check_runs(command):
         "adpsgd-waitfree": 1,
         "diloco": 1,
     }
-    assert {run.times.steps_per_rank for run in study.runs} == {(STEPS, STEPS)}
+    assert {run.times.steps_per_rank for run in study.rows} == {(STEPS, STEPS)}
     assert {trace.status for trace in results.traces.values()} == {"completed"}
     assert [trial.failed for trial in study.verified if trial.failed] == []
     assert not results.verdicts

@@ -62,8 +62,8 @@ def test_each_size_computes_its_gradients_on_gpus(size, tmp_path):
     assert f"gradients computed with {ARITHMETIC[size]}." in study.heading
     assert "no GPUs" not in study.heading
     assert sum(x.rate > 0 for each in study.grid.entries.values() for x in each) == 2
-    assert all(run.quality.loss > 0 for run in study.runs)
-    marks = {run.trial.algorithm: run.marked for run in study.runs}
+    assert all(run.quality.loss > 0 for run in study.rows)
+    marks = {run.trial.algorithm: run.marked for run in study.rows}
     exact = marks["allreduce-bucketed"]
     assert (exact.status, exact.unseen, exact.spread) == ("valid", 0.5, 0.0)
     assert marks["adpsgd-shared"].status == "short"  # and therefore not damaged

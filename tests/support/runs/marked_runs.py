@@ -104,7 +104,7 @@ def marked_runs(algorithm, rates, *, nodes=4, per_node=1, **options):
 def report_of(*configs, **collected):
     """Return the report on several lists of runs."""
     all_runs = [run for runs in configs for run in runs]
-    trials = CollectedTrials(Path("standard"), runs=all_runs, **collected)
+    trials = CollectedTrials(Path("standard"), rows=all_runs, **collected)
     return Report((analyze_benchmark(trials),), "dsgd-bench report standard")
 
 

@@ -20,7 +20,7 @@ def make_runs(kinds=KINDS, factors=(10.0,), **options):
 
 
 def make_study(of, name="toy"):
-    return StudyReport.of(CollectedTrials(Path(name), runs=of))
+    return StudyReport.of(CollectedTrials(Path(name), rows=of))
 
 
 def page_body(*studies, drawings=()):

@@ -70,7 +70,7 @@ def runs(kind, seconds, *, lr, factor=1.0, settings=None, tuned=True, **search):
 
 def study_of(*groups):
     all_runs = [run for group in groups for run in group]
-    return StudyReport.of(CollectedTrials(ROOT / "toy", runs=all_runs))
+    return StudyReport.of(CollectedTrials(ROOT / "toy", rows=all_runs))
 
 
 def straggler_study():

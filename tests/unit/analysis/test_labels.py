@@ -44,7 +44,7 @@ def test_settings_equal_to_six_digits_are_distinct(tmp_path, capsys):
     shown = result.terminal(columns=200)
     with (tmp_path / "toy" / "summary.csv").open() as file:
         algorithms = [record["algorithm"] for record in csv.DictReader(file)]
-    names = fom.trial_names(result.studies[0].runs)
+    names = fom.trial_names(result.studies[0].rows)
     commands_plan.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
     svg = " ".join(path.name for path in result.files)

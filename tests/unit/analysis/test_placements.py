@@ -49,7 +49,7 @@ def test_a_job_on_other_nodes_is_told_why_it_skips_a_trial(tmp_path):
 
     def messages(nodes):
         outcome = StudyOutcome(tmp_path, 0, Machine(), 0, skipped, rank_nodes=nodes)
-        return " ".join(describe_skipped(outcome, study.runs, 1))
+        return " ".join(describe_skipped(outcome, study.rows, 1))
 
     assert "ran on 1 node, but this job would use 2" in messages("aabb")
     assert "warning" not in messages("ccccdddd")

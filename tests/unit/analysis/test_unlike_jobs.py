@@ -64,7 +64,7 @@ def analyze(kind, split, later):
     all_runs = in_job(NEW, runs[:count]) + moved
     if kind == "benchmark":
         return report_of(all_runs).studies[0], moved
-    return StudyReport.of(CollectedTrials(Path("toy"), runs=all_runs)), moved
+    return StudyReport.of(CollectedTrials(Path("toy"), rows=all_runs)), moved
 
 
 @pytest.mark.parametrize("split", ["added algorithm", "requeue", "array"])

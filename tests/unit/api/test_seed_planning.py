@@ -105,7 +105,7 @@ def test_a_confirmation_tests_the_lead_of_the_estimate(
 
 def test_skewed_shards_and_outer_steps_take_no_shortcut(finished):
     study, folder = finished
-    run = read_report(folder).studies[0].runs[0]
+    run = read_report(folder).studies[0].rows[0]
     (trial,) = (x for x in study.trials if trial_id(x) == run.trial.id)
     problem = structs.replace(trial.problem, shards=ShardsSpec(by="dirichlet"))
     assert stacked_seeds.build_trial(trial, run).ranks == 1

@@ -46,7 +46,7 @@ def on_grid(seconds, gap):
 def run_sequentially(monkeypatch):
     """Return the loop of ``--until-significant``, with results kept in memory."""
     runs = []
-    selected = SimpleNamespace(runs=runs)
+    selected = SimpleNamespace(rows=runs)
     studies = [SimpleNamespace(folder=FOLDER, simulated=False, selected=selected)]
     monkeypatch.setattr(
         report, "read_report", lambda *_, **__: SimpleNamespace(studies=studies)

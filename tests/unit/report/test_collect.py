@@ -63,7 +63,7 @@ def test_follows_symbolic_links_to_trials_and_studies(tmp_path):
     (results / "toy" / "up").symlink_to(results)
     result = read_report(results)
     assert counts(result.status()) == {"trials": 4, "finished": 4}
-    assert [(study.name, len(study.runs)) for study in result.studies] == [
+    assert [(study.name, len(study.rows)) for study in result.studies] == [
         ("other", 1),
         ("toy", 3),
     ]
@@ -152,7 +152,7 @@ def test_duplicate_trial_is_reported_and_not_counted(tmp_path, capsys):
     shutil.copytree(folder / trial_id(make_trial(1)), folder / "~copy")
     assert len(read_report(folder).studies) == 2
     result = next(s for s in read_report(folder).studies if s.name == "toy")
-    assert len(result.runs) == 4
+    assert len(result.rows) == 4
     assert sum("duplicates another trial" in c.text for c in result.warnings) == 2
     _, out = report_outcome(capsys, folder, make_outcome(folder, Machine(), (0, 2, 3)))
     for line in ("trials 4", "trials_finished 3", "trials_failed 1"):
@@ -197,5 +197,5 @@ def test_malformed_provenance_makes_only_that_trace_unreadable(tmp_path, name, v
         toy.provenance = {**synthetic.PROVENANCE, **odd}
         synthetic.save(toy, tmp_path / "toy")
     (result,) = report.read_report(tmp_path / "toy").studies
-    assert [run.status for run in result.runs] == ["reached", "unreadable"]
-    assert f"$.{name}" in result.runs[1].reason
+    assert [run.status for run in result.rows] == ["reached", "unreadable"]
+    assert f"$.{name}" in result.rows[1].reason

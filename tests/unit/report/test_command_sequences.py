@@ -79,7 +79,7 @@ def test_corrections_give_the_answer_of_the_last_command(seed):
     last = simulate(changes, "empty").traces
     assert read_answer(FOLDER) == read_answer(Path("empty/tiny"))
     (study,) = read_report(FOLDER).studies
-    assert {run.trial.id for run in study.runs} == ran
+    assert {run.trial.id for run in study.rows} == ran
     assert study.left_out == len(ran) - len(last) > 0
 
 

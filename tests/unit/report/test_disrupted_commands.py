@@ -116,10 +116,10 @@ def check_answer(history):
     """Check a folder against its commands, in the order in which they started."""
     report = read_report(FOLDER)
     (study,) = report.studies
-    finished = {run.trial.id: run.trial for run in study.runs}
+    finished = {run.trial.id: run.trial for run in study.rows}
     seconds = [x.seconds for x in history if x.ids & finished.keys()][-1]
     current = [x for x in finished.values() if x.factors["compute.seconds"] == seconds]
-    assert {run.trial.id for run in study.selected.runs} == {x.id for x in current}
+    assert {run.trial.id for run in study.selected.rows} == {x.id for x in current}
 
     for verdict in study.selected.verdicts:
         ranks = verdict.configs[0].trial.ranks

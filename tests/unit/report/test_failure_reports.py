@@ -58,9 +58,9 @@ def trainings(monkeypatch):
 
 
 def test_roll_back_is_applied_to_existing_results_without_training(tmp_path, trainings):
-    (plain,) = study_of(simulate(tmp_path)).runs
+    (plain,) = study_of(simulate(tmp_path)).rows
     study = study_of(simulate(tmp_path, ROLLBACK))
-    (run,) = (run for run in study.runs if run.failures)
+    (run,) = (run for run in study.rows if run.failures)
     assert len(trainings) == 1
     assert not any(trial.failed for trial in study.verified)
     # The failure comes 0.04 s after the first checkpoint.
@@ -81,7 +81,7 @@ def test_sweep_of_roll_backs_trains_once(tmp_path, trainings):
 
 
 def test_roll_back_beyond_the_budget_misses_the_target(tmp_path):
-    (run,) = study_of(simulate(tmp_path, ROLLBACK | {"restart_seconds": 1.9})).runs
+    (run,) = study_of(simulate(tmp_path, ROLLBACK | {"restart_seconds": 1.9})).rows
     assert (run.status, run.reached) == ("exhausted", False)
     assert run.quality.curve[-1][0] <= 2.0
     assert run.quality.loss > 1.6
@@ -91,8 +91,8 @@ def test_early_failure_does_not_make_checkpoints_frequent(tmp_path):
     failures = ROLLBACK | {"events": ["0.001,1,down"]}
     del failures["checkpoint_interval"]
     study = study_of(simulate(tmp_path, failures))
-    assert study.runs[0].reached
-    assert study.runs[0].failures.shares["checkpoints"] < 0.15
+    assert study.rows[0].reached
+    assert study.rows[0].failures.shares["checkpoints"] < 0.15
     assert "recovering" not in {warning.kind for warning in study.warnings}
 
 
@@ -124,9 +124,9 @@ def test_report_files_have_the_goodput_and_say_once_that_it_is_modeled(tmp_path)
 
 def test_archive_and_mlperf_log_have_the_time_under_roll_back(tmp_path):
     results = simulate(tmp_path, ROLLBACK)
-    (run,) = study_of(results).runs
+    (run,) = study_of(results).rows
     archive.add_runs(tmp_path / "runs.db", run_set.read_runs(tmp_path / "study"))
-    (stored,) = archive.read_archive(tmp_path / "runs.db", ()).runs
+    (stored,) = archive.read_archive(tmp_path / "runs.db", ()).rows
     assert stored.target.seconds == run.target.seconds
     assert (stored.trial.label, stored.trial.slowdown) == (
         "allreduce, rollback",
@@ -173,7 +173,7 @@ def test_goodput_of_reforming_accounts_for_stalls_absence_and_lost_work(tmp_path
     study = study_of(simulate(tmp_path, failures, algorithm=algorithms))
     assert "one-policy" in {warning.kind for warning in study.warnings}
     assert not any(trial.failed for trial in study.verified)
-    for run, lost_steps in zip(study.runs, (0, 5), strict=True):
+    for run, lost_steps in zip(study.rows, (0, 5), strict=True):
         metrics = run.failures
         assert [count for _, count in metrics.living] == [4, 3, 4]
         assert (metrics.failures, metrics.seconds) == (1, run.target.seconds)

@@ -23,7 +23,7 @@ def collect(folder, ranks, algorithm="sgp", **factors):
         origins={"rate": "pilot", "target": "pilot"},
         factors={"problem.kind": "torch", "measure.target.loss": 2.0} | factors,
     )
-    return CollectedTrials(folder, runs=[SimpleNamespace(trial=trial)])
+    return CollectedTrials(folder, rows=[SimpleNamespace(trial=trial)])
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_a_failed_search_of_a_present_row_is_named(tmp_path, kind, target, count
 )
 def test_a_contender_has_the_failure_of_its_own_search(tmp_path, search, reason):
     collected = collect(tmp_path, 4)
-    collected.runs[0].trial.choice = SimpleNamespace(role="candidate", search=search)
+    collected.rows[0].trial.choice = SimpleNamespace(role="candidate", search=search)
     lines = list(pilot.check_failed_searches(collected))
     assert [reason in line for line in lines] == ([True] if reason else [])
 
@@ -118,7 +118,7 @@ def test_the_latest_command_decides_whether_the_steps_are_kept(tmp_path):
     for keeps_steps in False, True, False:
         study = read_study(STUDY, {"pilot.keeps_steps": keeps_steps})
         command_record.add(study, tmp_path)
-        collected = CollectedTrials(tmp_path, runs=list_runs(study))
+        collected = CollectedTrials(tmp_path, rows=list_runs(study))
         lines = list(pilot.check_kept_target(collected))
         assert ["after 12 steps" in x for x in lines] == ([True] if keeps_steps else [])
 

@@ -23,7 +23,7 @@ def test_provenance_lists_the_cores_of_every_rank(tmp_path):
 
 def test_transport_note_does_not_require_a_reason(study):
     (analyzed,) = report.read_report(study).studies
-    provenance: Any = analyzed.runs[0].provenance
+    provenance: Any = analyzed.rows[0].provenance
     provenance["transport"] = "mpi"
     assert analyzed.notes[-1].endswith("reason not recorded.")
 

@@ -22,7 +22,7 @@ SHORT = (
 
 def simulate(folder, *changes):
     db.simulate(db.read_study("standard", [*SHORT, *changes]), results=folder)
-    return read_report(folder / "standard").studies[0].runs
+    return read_report(folder / "standard").studies[0].rows
 
 
 def test_injected_delays_are_recorded_apart_and_are_no_finding(tmp_path):

@@ -102,7 +102,7 @@ def test_missed_targets_are_named_by_algorithm_and_nodes(sweep):
     "name", ["adpsgd", "adpsgd, " + "a long setting, " * 2 + "end"]
 )
 def test_short_report_fits_its_width(sweep, columns, name):
-    runs = sweep.runs
+    runs = sweep.rows
     renamed = [
         replace(run, trial=replace(run.trial, label=name))
         if run.trial.algorithm == "adpsgd"

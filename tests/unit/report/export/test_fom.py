@@ -34,7 +34,7 @@ def test_every_line_has_a_name_a_number_and_a_unit(tmp_path):
     result = {match[1]: (float(match[2]), match[3]) for match in matches}
     assert len(result) == len(lines), "no name twice"
     label = "adpsgd,ranks=4,slowdown=10x_on_rank_0,measure.target.loss=0.5,seed=0"
-    run = next(run for run in shown.runs if run.trial.algorithm == "adpsgd")
+    run = next(run for run in shown.rows if run.trial.algorithm == "adpsgd")
     assert result[f"time_to_target[{label}]"] == (
         pytest.approx(run.target.seconds, rel=1e-5),
         "s",
@@ -57,7 +57,7 @@ def test_no_time_to_target_without_a_target(tmp_path):
 def test_trial_names_are_unique(tmp_path):
     runs = standing(
         tmp_path, synthetic.make_trial(), synthetic.make_trial(repeat=1)
-    ).runs
+    ).rows
     assert len(set(fom.trial_names(runs).values())) == 2
     double = [runs[0], runs[0]]
     assert not any("id=" in name for name in fom.trial_names(double[:1]).values())
@@ -98,6 +98,6 @@ def test_report_prints_unwrapped_lines_before_the_table(
 
 
 def test_names_omit_tuned_settings():
-    names = fom.trial_names(tuned_runs.straggler_study().runs, seeds=False).values()
+    names = fom.trial_names(tuned_runs.straggler_study().rows, seeds=False).values()
     assert "localsgd,ranks=4,slowdown=none,id=" in ",".join(names)
     assert not any(".lr" in name or "every" in name for name in names)

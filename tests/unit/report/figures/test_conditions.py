@@ -37,7 +37,7 @@ def test_each_condition_has_its_own_server_loads(sweep, tmp_path):
 
 def test_a_scaling_curve_has_one_slowdown(tmp_path):
     study = simulate(SLOWDOWNS | {"study.budget.steps": [4, 64]}, tmp_path)
-    curves = scaling_curves(study.runs)
+    curves = scaling_curves(study.rows)
     assert [len({x.trial.slowdown for x in curve.runs}) for curve in curves] == [1] * 4
 
 

@@ -25,7 +25,7 @@ def rows(studies, tmp_path):
 @pytest.mark.slow
 def test_loss_csv_contains_every_run(studies, rows):
     result = [(float(row["time [s]"]), float(row["loss [1]"])) for row in rows("loss")]
-    curves = [run.quality.curve for run in studies[0].runs]
+    curves = [run.quality.curve for run in studies[0].rows]
     assert result == [point for curve in curves for point in curve]
 
 

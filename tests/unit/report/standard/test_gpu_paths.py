@@ -101,7 +101,7 @@ def test_a_gpu_preset_stages_every_row_but_the_all_reduces(tmp_path):
         name="standard",
     )
     report = read_report(folder)
-    runs = {run.trial.algorithm: run for run in report.studies[0].runs}
+    runs = {run.trial.algorithm: run for run in report.studies[0].rows}
     for kind, run in runs.items():
         is_direct = kind.startswith("allreduce")
         assert find_gpu_path(run) == ("nccl" if is_direct else "staged")

@@ -36,5 +36,5 @@ def test_report_tabulates_failed_checks(tmp_path, columns):
     standing = result.status()
     assert standing.invalid
     assert " FAIL " in standing.sentinel()
-    other = {run.trial.id for run in standing.runs if run.trial.algorithm == "adpsgd"}
+    other = {run.trial.id for run in standing.rows if run.trial.algorithm == "adpsgd"}
     assert not result.status(other).invalid, "only the trials that were asked for"

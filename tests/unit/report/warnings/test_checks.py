@@ -202,7 +202,7 @@ def test_warns_about_missing_rma_progress(
     verdict, thread, mode, cores, remedy, tmp_path
 ):
     synthetic.save(synthetic.make_trace(synthetic.make_trial("adpsgd")), tmp_path / "a")
-    (run,) = report.read_report(tmp_path / "a").studies[0].runs
+    (run,) = report.read_report(tmp_path / "a").studies[0].rows
     operations = {"put": {"verdict": "passive"}, "get": {"verdict": verdict}}
     affected = SimpleNamespace(
         trial=dataclasses.replace(run.trial, factors={"compute.mode": mode}),

@@ -28,7 +28,7 @@ def warn(kind, *rows, folder=Path("toy")):
     """Return the text of a study's warnings of one kind."""
     runs = [run for row in rows for run in row]
     configs = compare_configs(group_runs(runs))
-    collected = CollectedTrials(folder, runs=runs)
+    collected = CollectedTrials(folder, rows=runs)
     context = WarningContext(configs, collected, decide_conditions(configs))
     return " ".join(CHECKS[kind](context))
 
@@ -352,7 +352,7 @@ def test_a_known_bug_is_counted_by_its_runs():
 def test_a_crashed_run_without_a_trace_counts_only_as_a_crash():
     runs = make_runs("sgp", *[1.0] * 5, "crashed")
     configs = compare_configs(group_runs(runs))
-    context = WarningContext(configs, CollectedTrials(Path("toy"), runs=runs))
+    context = WarningContext(configs, CollectedTrials(Path("toy"), rows=runs))
     kinds = [warning.kind for warning in collect_warnings(context)]
     assert kinds == ["crashed", "few-repeats"]
 
