@@ -16,9 +16,6 @@ LEGACY, CAUSAL = "legacy", "causal"
 DEFINITION_KEY = "measure.definition"
 """The pseudo-setting of legacy runs in a study that also has causal ones."""
 
-LEGACY_SUFFIX = "(legacy)"
-"""Suffix of legacy times to target in tables."""
-
 
 def target_definition(run: RunMetrics) -> str | None:
     """Return the definition that a run uses; None without a target or a trace."""
@@ -37,11 +34,6 @@ def has_legacy(runs: Iterable[RunMetrics]) -> bool:
 def is_mixed(runs: Iterable[RunMetrics]) -> bool:
     """Return whether the runs mix legacy and current times to target."""
     return {LEGACY, CAUSAL} <= set(map(target_definition, runs))
-
-
-def mark_if_legacy(text: str, runs: Iterable[RunMetrics]) -> str:
-    """Append `LEGACY_SUFFIX` to a formatted time to target if any run is legacy."""
-    return f"{text} {LEGACY_SUFFIX}" if has_legacy(runs) else text
 
 
 def lacks_sustained_time(run: RunMetrics) -> bool:

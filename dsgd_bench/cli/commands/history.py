@@ -58,7 +58,7 @@ def execute(arguments: argparse.Namespace) -> int:
             trends.history_table(trend), renderers.terminal_width()
         )
         printing.print_lines([f"{trend.name}:", *table.split("\n"), ""])
-    printing.print_lines(trends.legacy_warnings(histories))
+    printing.print_lines(trends.list_warnings(histories))
     if arguments.figure is not None:
         output_file.write(arguments.figure, lambda: trend_chart.draw_history(histories))
     return 0

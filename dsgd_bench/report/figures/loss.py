@@ -56,12 +56,10 @@ MARKER_OVERLAP_TOLERANCE = 0.005
 """Relative difference below which a second marker would be hidden by the first."""
 
 TIME_LABEL = "time to target"
-LEGACY_LABEL = "time to target (legacy)"
 AVERAGE_LABEL = "free average"
 
 _MARKER_STYLES: dict[str, dict[str, Any]] = {
     TIME_LABEL: {"markersize": 6, "zorder": 4},
-    LEGACY_LABEL: {"markersize": 7, "zorder": 4, "marker": "x"},
     AVERAGE_LABEL: {"markersize": 6, "zorder": 3, "markerfacecolor": style.BACKGROUND},
 }
 
@@ -77,14 +75,11 @@ class TargetMarker(NamedTuple):
         Time at which the average model met the target, if that differs from `seconds`.
     value : float
         Vertical position of both markers.
-    legacy : bool
-        Whether `seconds` uses the legacy definition of time to target.
     """
 
     seconds: float
     average: float | None
     value: float
-    legacy: bool
 
 
 def has_data(configs: Configs) -> bool:
@@ -251,15 +246,13 @@ def _crossing(run: RunMetrics, quantity: Quantity) -> TargetMarker | None:
     seconds, average = run.target.seconds, run.target.free_average
     if seconds is None or not quantity.curve(run):
         return None
-    if run.target.legacy or isclose(
-        average or 0.0, seconds, rel_tol=MARKER_OVERLAP_TOLERANCE
-    ):
+    if isclose(average or 0.0, seconds, rel_tol=MARKER_OVERLAP_TOLERANCE):
         average = None
     value = quantity.target(run)
     if value is None or run.target.legacy or seconds == 0.0:
         time = seconds if average is None else average
         value = float(np.interp(time, *np.transpose(quantity.curve(run))))
-    return TargetMarker(seconds, average, value, run.target.legacy)
+    return TargetMarker(seconds, average, value)
 
 
 def _crossings(configs: Configs, quantity: Quantity) -> list[TargetMarker]:
@@ -275,12 +268,10 @@ def median_crossing(config: ConfigSummary, quantity: Quantity) -> TargetMarker |
         return None
     averages = [run.target.free_average for run in runs]
     average = float(np.median([inf if time is None else time for time in averages]))
-    legacy = any(each.legacy for each in crossings)
     return TargetMarker(
         seconds,
-        None if average in (seconds, inf) or legacy else average,
+        None if average in (seconds, inf) else average,
         float(np.median([each.value for each in crossings])),
-        legacy,
     )
 
 
@@ -297,8 +288,8 @@ def _plot_markers(
         times = [each.seconds for each in crossings]
         plot(times, [each.value for each in crossings], marker="|", markersize=7)
         crossings = [median] if (median := median_crossing(config, quantity)) else []
-    for seconds, average, value, legacy in crossings:
-        marks = [(seconds, LEGACY_LABEL if legacy else TIME_LABEL)]
+    for seconds, average, value in crossings:
+        marks = [(seconds, TIME_LABEL)]
         if average is not None:
             marks.append((average, AVERAGE_LABEL))
             width = 1.5 if config.is_control else 3.5

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis import labels, legacy_runs
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, StalenessMetrics
 from dsgd_bench.analysis.verification.results import TrialVerification
 from dsgd_bench.config import to_toml
@@ -29,12 +29,6 @@ RULE_DESCRIPTIONS = {
     "free-average": "the average model met the target; the time to form it is excluded",
 }
 """Description of each rule of the time to target."""
-
-LEGACY_DESCRIPTION = (
-    "earlier (legacy) definition: the first evaluation point at the target, with the"
-    " average model formed for free and possibly from later models. It is not"
-    " comparable with current times; run the trial again with the first command below."
-)
 
 
 @dataclass(frozen=True)
@@ -102,7 +96,7 @@ def build_cards(study: StudyReport) -> Iterator[TrialCard]:
                 config_index=index,
                 id=trial_id,
                 name=", ".join(filter(None, name_parts)),
-                outcome=legacy_runs.mark_if_legacy(outcome, [run]),
+                outcome=outcome,
                 settings="" if trace and not run.loop else _format_settings(study, run),
                 commands=_reproduction_commands(run, trace) if trace else "",
                 until=format_number(blocked.until) if has_steps else "",
@@ -132,9 +126,7 @@ def _timing_entries(run: RunMetrics) -> tuple[tuple[str, str], ...]:
     if not run.trial.target or not (run.reached or run.quality.curve):
         return ()
     entries = {"Time to target": _format_seconds(target.seconds, "not reached")}
-    if target.legacy:
-        entries["Rule"] = LEGACY_DESCRIPTION
-    elif target.seconds == 0.0:
+    if target.seconds == 0.0:
         entries["Rule"] = "the initial model already met the target"
     elif target.rule:
         entries["Rule"] = RULE_DESCRIPTIONS.get(target.rule, target.rule)

@@ -207,12 +207,9 @@ def time_to_target_cell(config: ConfigSummary) -> str:
     """Return the median time to target, with misses as infinite."""
     if not config.group.first.trial.target:
         return "no target"
-    text = (
-        format_estimate(config.group.time_to_target)
-        if config.group.reached
-        else "not reached"
-    )
-    return legacy_runs.mark_if_legacy(text, config.group.runs)
+    if not config.group.reached:
+        return "not reached"
+    return format_estimate(config.group.time_to_target)
 
 
 def _free_average_cell(config: ConfigSummary) -> str:

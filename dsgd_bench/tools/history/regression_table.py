@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.analysis import corrections, labels, legacy_runs
+from dsgd_bench.analysis import corrections, labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
@@ -98,9 +98,7 @@ def format_verdict(row: ChangeRow) -> str:
 
 
 def _unit(row: ChangeRow) -> str:
-    if not row.change.to_target:
-        return "s per epoch"
-    return legacy_runs.mark_if_legacy("s to target", row.change.after.runs)
+    return "s to target" if row.change.to_target else "s per epoch"
 
 
 def _format_time(change: TimeChange, group: RunGroup) -> str:

@@ -146,9 +146,9 @@ def control_warning(results: Results) -> str:
 
 
 def input_warnings(results: Results) -> list[str]:
-    """Return the report's warnings on short speed recordings and legacy traces."""
+    """Return the report's warnings on short speed recordings and known faults."""
     reported = (
         warning for study in results.report.studies for warning in study.warnings
     )
-    kinds = warnings.SHORT_RECORDINGS, warnings.LEGACY_DEFINITION
+    kinds = warnings.SHORT_RECORDINGS, warnings.KNOWN_FAULT
     return [warning.text for warning in reported if warning.kind in kinds]

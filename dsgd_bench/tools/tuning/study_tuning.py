@@ -29,7 +29,6 @@ from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.tuning import backends, search_plan, study_file
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
-from dsgd_bench.tools.tuning.run_log import MissingRunError
 from dsgd_bench.tools.tuning.tasks import SearchTask, search_task, search_tasks
 from dsgd_bench.tools.tuning.tuner import SearchOutcome, Tuner
 
@@ -47,12 +46,6 @@ TARGET_AT = 0.5
 
 RECORD_BYTES, POINT_BYTES = 2000, 50
 """Upper bounds on the size of a search's record, and of each point of its curve."""
-
-FIRST_CROSSING_WARNING = (
-    "the searches were read from the logs of an earlier version, which chose by the "
-    "first crossing of the target: to choose by the sustained crossing, delete this "
-    f"study's folder in {LOGS}/ below the results, and tune again"
-)
 
 
 @dataclass(frozen=True)
@@ -117,10 +110,7 @@ class TunedStudy:
     @property
     def warnings(self) -> list[str]:
         """Messages about searches that failed, missed the target or hit an edge."""
-        messages = [outcome.warning for outcome in self.outcomes]
-        if any(o.record and o.record.crossing == "first" for o in self.outcomes):
-            messages.append(FIRST_CROSSING_WARNING)
-        return list(filter(None, messages))
+        return [outcome.warning for outcome in self.outcomes if outcome.warning]
 
 
 def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
@@ -162,8 +152,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
         study = _with_relative_target(study, tuner, setup)
     tasks = search_tasks(study, options)
     _check_tuned_file(study, tasks, repeats, options.trials)
-    earlier = _read_earlier_searches(tasks, tuner, setup)
-    outcomes = earlier or _run_shared_searches(tasks, tuner, setup)
+    outcomes = _run_shared_searches(tasks, tuner, setup)
     text = study_file.text(
         study.name, study_file.tuned_tables(study, outcomes, repeats)
     )
@@ -204,27 +193,6 @@ def _check_tuned_file(
         raise ConfigError(
             f"{study.path} cannot be written as a tuned {error}"
         ) from None
-
-
-def _read_earlier_searches(
-    tasks: Sequence[SearchTask], tuner: Tuner, setup: TuningSetup
-) -> list[SearchOutcome]:
-    """Return the searches that version 0.2.0 has logged, if it finished all of them.
-
-    They chose by the first crossing, so they can neither be continued nor be compared
-    with new ones.
-    """
-    calls = [(task, stand_in_for(task.trial, tuner, setup)) for task in tasks]
-    is_earlier = [tuner.open_log(trial).has_only_first_crossings for _, trial in calls]
-    if all(is_earlier):
-        with suppress(MissingRunError):
-            return [replace(tuner, crossing="first").tune(*call) for call in calls]
-    if any(is_earlier):
-        setup.announce(
-            f"the searches start afresh: the logs in {tuner.folder} cover only a part "
-            "of them, and an earlier version timed their runs at the first crossing"
-        )
-    return []
 
 
 def _announce_searches(

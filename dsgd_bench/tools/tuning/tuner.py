@@ -24,7 +24,7 @@ from dsgd_bench.errors import (
 )
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.spec.tuning import Crossing, LrPoint, SearchRecord, TuneSpec
+from dsgd_bench.spec.tuning import LrPoint, SearchRecord, TuneSpec
 from dsgd_bench.study.search_runs import FIRST_SEARCH_SEED
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.tools.tuning.run_log import RunLog
@@ -125,8 +125,6 @@ class Tuner:
         Holds the logs of the searches.
     study_seeds : sequence of int
         Seeds on which the chosen and the default settings are compared afterwards.
-    crossing : str
-        With ``first``, nothing is run: a search of version 0.2.0 is read from its log.
     log_suffix : str
         End of the names of the logs.
     """
@@ -135,7 +133,6 @@ class Tuner:
     backend: SimulatorBackend | MpiBackend
     folder: Path
     study_seeds: Sequence[int] = ()
-    crossing: Crossing = "sustained"
     log_suffix: str = ""
 
     @property
@@ -190,7 +187,7 @@ class Tuner:
             curve=tuple(sorted(_curve(search.tried, best), key=lambda p: p.lr)),
             compared=bool(self.study_seeds),
             inputs=tuned.input_hashes(trial),
-            crossing=self.crossing,
+            crossing="sustained",
             transfer_ratio=transfer_ratio,
         )
         gap = best.miss.gap if best.miss else None
@@ -300,8 +297,6 @@ class _Runs:
                 raise
             return FAILED_RUN
         try:
-            if self._tuner.crossing == "first":
-                return self._log.first_crossing(trial, limit)
             return self._log.result(trial, limit, settings, self._tuner.backend.run)
         except (TraceError, LaunchError, MemoryError):
             raise

@@ -57,7 +57,7 @@ def test_only_corrected_runs_are_not_compared(kind, settings, depends_on_rule, e
 
     (history,) = trends.select_histories(RunSet("archive", before + after))
     assert history.entries[-1].is_significant != is_corrected
-    assert bool(trends.legacy_warnings([history])) == is_corrected
+    assert bool(trends.list_warnings([history])) == is_corrected
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_two_wrong_measurements_are_compared_with_a_warning():
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
     assert comparison.regressions
     assert comparison.terminal(columns=500).count("pairwise average twice") == 2
-    (warning,) = trends.legacy_warnings(trends.select_histories(RunSet("a", before)))
+    (warning,) = trends.list_warnings(trends.select_histories(RunSet("a", before)))
     assert "pairwise average twice" in warning
 
 
@@ -202,7 +202,7 @@ def test_a_handicapped_baseline_says_so(kind, settings, library, nodes, is_slow)
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
     assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_slow
     (history,) = trends.select_histories(RunSet("archive", before + after))
-    assert bool(trends.legacy_warnings([history])) == is_slow
+    assert bool(trends.list_warnings([history])) == is_slow
 
 
 def test_small_models_and_nccl_had_no_handicap():

@@ -16,11 +16,6 @@ def test_definition_depends_on_the_run():
     assert legacy_runs.target_definition(replace(CAUSAL, status="crashed")) is None
 
 
-def test_only_legacy_times_are_marked():
-    assert legacy_runs.mark_if_legacy("1.0", [CAUSAL]) == "1.0"
-    assert legacy_runs.mark_if_legacy("1.0", [CAUSAL, LEGACY]) == "1.0 (legacy)"
-
-
 def test_runs_are_separated_only_if_definitions_are_mixed():
     assert legacy_runs.separate_legacy_runs([LEGACY]) == [LEGACY]
     assert len(group_runs([CAUSAL, LEGACY])) == 1

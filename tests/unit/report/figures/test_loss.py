@@ -11,7 +11,7 @@ from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.decision import verdict
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
 from dsgd_bench.report.figures import loss
-from dsgd_bench.report.figures.loss import AVERAGE_LABEL, LEGACY_LABEL, TIME_LABEL
+from dsgd_bench.report.figures.loss import AVERAGE_LABEL, TIME_LABEL
 from tests.support.runs import synthetic
 
 TARGET = 0.5
@@ -74,12 +74,11 @@ def test_shared_model_has_one_marker_and_a_miss_has_none():
     assert AVERAGE_LABEL not in legend_labels(figure)
 
 
-def test_legacy_time_has_its_own_marker_on_the_curve():
-    figure = draw(make_run("dpsgd", 1.0, seconds=3.0, legacy=True, rule=None))
-    assert marker_positions(figure.axes[0], LEGACY_LABEL) == [
+def test_legacy_time_is_marked_on_the_curve():
+    figure = draw(make_run("dpsgd", 1.0, seconds=3.0, free_average=3.0, legacy=True))
+    assert marker_positions(figure.axes[0], TIME_LABEL) == [
         pytest.approx((3.0, 0.2), rel=0.01)
     ]
-    assert legend_labels(figure) == ["D-PSGD", LEGACY_LABEL]
 
 
 @pytest.mark.parametrize(

@@ -44,10 +44,8 @@ def test_missed_target_has_no_rule_or_resolution():
     assert shown["Time to target"] == "not reached"
 
 
-def test_marks_the_legacy_definition():
-    outcome, shown = timing_entries(legacy=True, rule=None)
-    assert outcome == "reached the target after 3.00 s (legacy)"
-    assert "not comparable" in shown["Rule"]
+def test_a_legacy_time_has_no_final_all_reduce():
+    _, shown = timing_entries(legacy=True, rule=None)
     assert "Final all-reduce" not in shown
 
 

@@ -7,7 +7,6 @@ from msgspec import structs
 
 from dsgd_bench.tools.tuning.backends import SimulatorBackend
 from dsgd_bench.tools.tuning.search import LR
-from dsgd_bench.tools.tuning.study_tuning import FIRST_CROSSING_WARNING
 from tests.support.studies.tuning_studies import (
     BEST_LR,
     make_study,
@@ -43,33 +42,18 @@ def choices(tuned):
     return {(o.record.chosen[LR], o.record.crossing) for o in tuned.outcomes}
 
 
-@pytest.mark.parametrize("crossing", ["first", "sustained"])
-def test_finished_searches_are_read_and_name_their_crossing(tmp_path, runs, crossing):
+def test_sustained_crossings_are_reused(tmp_path, runs):
     study = make_study(**STUDY)
-    write_logs(tmp_path, study, is_first_crossing=crossing == "first")
-    tuned = tune(study, tmp_path)
+    write_logs(tmp_path, study, is_first_crossing=False)
+    assert choices(tune(study, tmp_path)) == {(2 * BEST_LR, "sustained")}
     assert not runs
-    assert choices(tuned) == {(2 * BEST_LR, crossing)}
-    assert (FIRST_CROSSING_WARNING in tuned.warnings) == (crossing == "first")
 
 
-@pytest.mark.parametrize("kept_lines", [0, 5])
-def test_unfinished_searches_use_no_first_crossing(tmp_path, runs, kept_lines):
-    study, notes = make_study(**STUDY), []
-    _, unfinished = write_logs(tmp_path, study)
-    lines = unfinished.read_text().splitlines(keepends=True)
-    unfinished.write_text("".join(lines[:kept_lines]))
-    tuned = tune(study, tmp_path, announce=notes.append)
+def test_first_crossings_are_run_again_once(tmp_path, runs):
+    study = make_study(**STUDY)
+    write_logs(tmp_path, study)
+    tuned = tune(study, tmp_path)
     assert choices(tuned) == {(BEST_LR, "sustained")}
-    assert tuned.text == tune(study, tmp_path / "empty").text
-    assert any("start afresh" in note for note in notes)
     runs.clear()
     assert tune(study, tmp_path).text == tuned.text
-    assert not runs
-
-
-def test_runs_for_a_relative_target_are_not_repeated(tmp_path, runs):
-    study = make_study(measure=None)
-    write_logs(tmp_path, study)
-    tune(study, tmp_path)
     assert not runs
