@@ -5,7 +5,7 @@ untrusted text, so every line is sanitized with `escape.printable`; multi-line t
 be passed line by line.
 
 A printing failure must never abort a measurement. Characters that cannot be encoded are
-transliterated, and diagnostics that cannot be written are dropped. Standard output
+escaped, and diagnostics that cannot be written are dropped. Standard output
 carries the command's result, so a failure there is raised once, when the command ends.
 """
 
@@ -18,7 +18,6 @@ from contextlib import contextmanager, suppress
 from typing import TextIO
 
 from dsgd_bench.io.escape import printable
-from dsgd_bench.io.transliteration import ERROR_HANDLER, transliterate
 
 
 def prepare_streams() -> None:
@@ -37,7 +36,7 @@ def prepare_streams() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w", encoding="utf-8", closefd=False)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors=ERROR_HANDLER)
+            stream.reconfigure(errors="backslashreplace")
 
 
 def is_terminal() -> bool:
@@ -81,7 +80,8 @@ def print_stderr(text: str) -> None:
 
 def _format_for(stream: TextIO, text: str) -> str:
     """Return a line that a stream can encode, even in a user's own program."""
-    return transliterate(printable(text), getattr(stream, "encoding", None))
+    encoding = getattr(stream, "encoding", None) or "utf-8"
+    return printable(text).encode(encoding, "backslashreplace").decode(encoding)
 
 
 def print_traceback(error: BaseException) -> None:

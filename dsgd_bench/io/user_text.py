@@ -1,10 +1,9 @@
 """Reading of user-written text and TOML files, with limits on size and nesting depth.
 
-Error messages are phrased to be appended to the file name, as in "is UTF-16: save it as
-UTF-8".
+Error messages are phrased to be appended to the file name, as in "is not UTF-8:
+save it as UTF-8".
 """
 
-import codecs
 import errno
 import os
 import re
@@ -29,16 +28,6 @@ MAX_DEPTH = 20
 MAX_KEY_LENGTH = 200
 """Maximum length of a key, in characters."""
 
-BYTE_ORDER_MARKS = (  # UTF-32 first, because its little-endian BOM starts with UTF-16's
-    (codecs.BOM_UTF32_LE, "UTF-32"),
-    (codecs.BOM_UTF32_BE, "UTF-32"),
-    (codecs.BOM_UTF16_LE, "UTF-16"),
-    (codecs.BOM_UTF16_BE, "UTF-16"),
-)
-
-LEGACY_BYTES = "dsgd_bench.windows-1252"
-"""Name of the codec error handler that reads invalid bytes as Windows-1252."""
-
 LONG_NUMBER = re.compile(r"[0-9][0-9_]{4299}")
 """Pattern of a number at Python's digit limit for converting a string to an integer."""
 
@@ -50,17 +39,6 @@ DEEP_NESTING = re.compile(r"(?:[\[{]\s*(?:[\w.\"-]+\s*=\s*)?){50}")
 
 TOML_HEADER = re.compile(r"^[ \t]*\[+([^\[\]\n]+)\]+[ \t]*$", re.MULTILINE)
 TOML_KEY = re.compile(r"^[ \t]*([^\s=#\[\]]+)[ \t]*=", re.MULTILINE)
-
-
-def _decode_legacy_byte(error: UnicodeError) -> tuple[str, int]:
-    """Decode a byte; the five that Windows-1252 lacks stay distinct, as in Latin-1."""
-    if not isinstance(error, UnicodeDecodeError):
-        raise error
-    byte = error.object[error.start : error.start + 1]
-    return byte.decode("cp1252", "ignore") or byte.decode("latin-1"), error.start + 1
-
-
-codecs.register_error(LEGACY_BYTES, _decode_legacy_byte)
 
 
 def read(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
@@ -86,29 +64,14 @@ def read_data(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
 
 
 def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
-    """Return the text of a table, which may also be UTF-16, UTF-32 or Windows-1252.
-
-    Numbers and separators are ASCII in other code pages too, so decoding those as
-    Windows-1252 only changes the spelling of names. Joined files may mix it with UTF-8.
+    """Return the text of a table or log, which may be several files in one.
 
     Raises
     ------
     ConfigError
         As `read_data`.
     """
-    content = read_decompressed(path, limit)
-    encoding = next(
-        (name for mark, name in BYTE_ORDER_MARKS if content.startswith(mark)), ""
-    )
-    if encoding:
-        content = content.decode(encoding, errors="replace").encode()
-    try:
-        text = decode(content)
-    except ConfigError:
-        if b"\0" in content or _binary_type(content):
-            raise
-        text = content.decode("utf-8", LEGACY_BYTES)
-    return text.replace("\ufeff", "")  # concatenated files have several BOMs
+    return read_data(path, limit=limit).replace("\ufeff", "")  # each may have a BOM
 
 
 def _read_bytes(path: Path, limit: int) -> bytes:
@@ -149,9 +112,6 @@ def decode(content: bytes) -> str:
     ConfigError
         If the content is binary, is in another encoding, or contains NUL.
     """
-    for mark, name in BYTE_ORDER_MARKS:
-        if content.startswith(mark):
-            raise ConfigError(f"is {name}: save it as UTF-8")
     try:
         text = content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -164,15 +124,11 @@ def decode(content: bytes) -> str:
             "as UTF-8"
         ) from None
     before, nul, _ = text.partition("\0")
-    if nul and (binary := _binary_type(content)):
-        raise ConfigError(binary)
-    if nul and 4 * text.count("\0") > len(text):
+    if nul:  # UTF-16 without a byte order mark is often valid UTF-8
         raise ConfigError(
-            "has a NUL in every other byte, like UTF-16: save it as UTF-8"
-        )
-    if nul:
-        raise ConfigError(
-            f"has a NUL character at {_format_position(before)}: remove it"
+            _binary_type(content)
+            or f"has a NUL character at {_format_position(before)}, as in UTF-16 or a "
+            "damaged file: save it as UTF-8"
         )
     return text
 

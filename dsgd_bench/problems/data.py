@@ -172,8 +172,8 @@ def reject_unused_settings(
     if settings != DEFAULT_FILE_SETTINGS and not file:
         raise ConfigError(
             "problem settings label, drop, task, scaling, separator, decimal, header, "
-            "totals and categorical apply only to a file of labeled samples; remove "
-            "them, or set file"
+            "encoding, totals and categorical apply only to a file of labeled samples; "
+            "remove them, or set file"
         )
     if size != GeneratedSize() and (file or name != "generated"):
         raise ConfigError(
@@ -270,12 +270,17 @@ def _cached_file(
     dtype: np.dtype[Any],
     _version: tuple[int, ...],
 ) -> LabeledData:
-    from dsgd_bench.problems.datafiles import detection, reader  # rarely needed
+    from dsgd_bench.problems.datafiles import (  # rarely needed
+        detection,
+        reader,
+        text_stream,
+    )
 
     try:
+        text_stream.check_encoding(settings.encoding)
         (inputs, labels, preprocessing), n, reading = reader.read_samples(
             path,
-            kind or detection.detect_format(path),
+            kind or detection.detect_format(path, settings.encoding),
             settings,
             dtype,
             HELD_OUT_DIVISOR,

@@ -5,7 +5,7 @@ import io
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from dsgd_bench.io import file_types, user_text
+from dsgd_bench.io import file_types
 from dsgd_bench.io.user_numbers import ERROR_VALUES
 
 MAX_QUOTED_CHARS = 40
@@ -53,9 +53,6 @@ class LibsvmLines(io.RawIOBase):
         head = self._file.read(file_types.HEAD_BYTES)
         if kind := file_types.describe(head):
             raise NotTextError(kind)
-        for mark, encoding in user_text.BYTE_ORDER_MARKS:
-            if head.startswith(mark):
-                raise NotTextError(f"is {encoding}: save it as UTF-8")
 
         self._file.seek(0)
         size = 0
@@ -78,7 +75,7 @@ class LibsvmLines(io.RawIOBase):
         """Return the parser's error with the line that caused it."""
         text = self.line.decode(errors="replace")
         if not text.expandtabs().isprintable():
-            return f"line {self.number} has binary data or control characters"
+            return f"line {self.number} has binary data, or is UTF-16: save it as UTF-8"
         data = text.partition("#")[0]
         cause = str(error)[: 3 * MAX_QUOTED_CHARS]
         if ":" not in data and ("," in data or ";" in data):

@@ -89,6 +89,7 @@ class Logistic(ProblemExtras):
         header: Header = "auto",
         categorical: ColumnNames = (),
         totals: TotalsRule = "auto",
+        encoding: str = "utf-8",
         data: str = "digits",
         regularization: NonNegativeFloat = 1e-4,
         samples: PositiveInt = GeneratedSize.samples,
@@ -117,6 +118,7 @@ class Logistic(ProblemExtras):
             header,
             tuple(categorical),
             totals,
+            encoding,
         )
         dataset = load(
             data, size, seed=seed, dtype=self.dtype, file=file, settings=settings

@@ -163,7 +163,7 @@ class MLP(Perceptron):
     scaling : str
         ``"standard"`` (mean 0 and variance 1), ``"none"``, or ``"auto"`` to standardize
         the numbers of `file` unless it is a LIBSVM file. ``"trimmed"`` also leaves out
-        dates, and a regression's rows with extreme values.
+        a regression's rows with extreme values.
     separator : str
         Character between the cells of a CSV `file`. The default is to detect it.
     decimal : str
@@ -175,6 +175,8 @@ class MLP(Perceptron):
     totals : str
         Whether to ``"keep"`` all rows of `file`, or to ``"drop"`` also one that only
         resembles a total. With ``"auto"``, that row stays and gets a warning.
+    encoding : str
+        Encoding of a CSV `file`, as Python names it, such as ``"cp1252"``.
     hidden : tuple of int
         Widths of the hidden layers, first to last. May be empty.
     batch_norm : bool
@@ -220,6 +222,7 @@ class MLP(Perceptron):
         header: Header = "auto",
         categorical: ColumnNames = (),
         totals: TotalsRule = "auto",
+        encoding: str = "utf-8",
         hidden: LayerWidths = (64,),
         batch_norm: bool = False,
         regularization: NonNegativeFloat = 1e-4,
@@ -253,6 +256,7 @@ class MLP(Perceptron):
                 header,
                 tuple(categorical),
                 totals,
+                encoding,
             ),
         )
         super().__init__(dataset, setup, hidden, batch_norm=batch_norm, slices=slices)

@@ -4,7 +4,6 @@ import argparse
 import math
 import string
 
-from dsgd_bench.io import printing
 from dsgd_bench.spec.ranges import MAX_BIT_RATE, MAX_RANKS, MAX_SEED, MIN_BIT_RATE
 
 MAX_QUOTED_CHARS = 40
@@ -223,9 +222,9 @@ def parse_bandwidth(text: str) -> float:
             f"{MAX_BIT_RATE:g}: write 10G for 10 Gbit/s",
         )
     if rate < MIN_RATE_WITHOUT_UNIT and not _split_unit(text)[1]:
-        printing.print_stderr(
-            f"warning: the bandwidth {rate:.0f} has no unit, so it is taken as bit/s: "
-            f"write {rate:.0f}M for Mbit/s, or {rate:.0f}G for Gbit/s"
+        raise _argument_error(
+            text,
+            f"has no unit: write {rate:.0f}M for Mbit/s, or {rate:.0f}G for Gbit/s",
         )
     return rate
 

@@ -27,8 +27,8 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
         Whether results that recorded no hash are assumed to come from this content. The
         hash is then left out of the trial id, so that those results are found.
     reading : int
-        Revision of the way in which a data file is read. It is above 0 only if an
-        earlier release may have made other samples of the same content.
+        Keeps trials apart that made other samples of the same data file; see
+        `problems.datafiles.settings.Reading.revision`.
     """
 
     section: str

@@ -22,13 +22,7 @@ from dsgd_bench.io import table_layout
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.table_layout import PADDING, SAMPLE_ROWS, quote
 from dsgd_bench.io.user_numbers import AMBIGUOUS, MISSING_VALUES, is_number
-from dsgd_bench.problems.datafiles import (
-    column_kinds,
-    csv_names,
-    former_layout,
-    notation,
-    table,
-)
+from dsgd_bench.problems.datafiles import column_kinds, csv_names, notation, table
 from dsgd_bench.problems.datafiles.commented_rows import CommentedRows
 from dsgd_bench.problems.datafiles.notation import MarkSurvey, Notation
 from dsgd_bench.problems.datafiles.settings import FileSettings
@@ -81,7 +75,7 @@ def read_csv(
     ConfigError
         If the file cannot be read, is too large, is ambiguous, or has an invalid row.
     """
-    rows = _CsvRows(TextFile.scan(path), settings, omitted)
+    rows = _CsvRows(TextFile.scan(path, settings.encoding), settings, omitted)
     names = table.without_index(rows.names, settings)
     features, label = table.select_columns(names, settings)
     used = [*features, label]
@@ -121,12 +115,9 @@ def read_csv(
             rows.describe(),
             table.ignored_columns(stored, names, settings),
             BLOCK_COPIES * rows.block_characters,
-            rows.revised or names != rows.names,
-            corrected=rows.file.is_mixed or rows.comments.count > 0,
             assumptions=rows.list_assumptions(),
             unusable=tuple(unusable),
             obstacles=obstacles,
-            dropped_label=table.find_dropped_label(names, settings),
             captions=captions,
         ),
     )
@@ -150,7 +141,6 @@ class _CsvRows:
         header = None if isinstance(settings.header, str) else settings.header
         self.file, self.count = file, 0
         self.layout = table_layout.detect_layout(head, settings.separator, header)
-        self.revised = former_layout.differs(self.layout, head)
         self.names = csv_names.column_names(self.layout)
         first_cells = (row.cells[0] for row in self.layout.sample)
         self.has_index = not self.names[0] and any(first_cells)
@@ -174,17 +164,14 @@ class _CsvRows:
             header = f"header in row {layout.header_row}"
         header += f" and {repeats} more" * (repeats > 0)
         return (
-            f"CSV in {self.file.encoding}, separator {quote(layout.separator)}, "
-            f"{header}, samples from row {layout.sample[0].number}"
+            f"CSV in {self.file.encoding.upper()}, "
+            f"separator {quote(layout.separator)}, {header}, "
+            f"samples from row {layout.sample[0].number}"
         )
 
     def list_assumptions(self) -> tuple[str, ...]:
-        """Describe the choices about encoding and comments, after the last block."""
-        encoding = (
-            "bytes that are not UTF-8 are read as Windows-1252; save the file as UTF-8 "
-            "if it has another encoding"
-        )
-        assumptions = (encoding,) * self.file.is_mixed
+        """Describe the choices about notes and comments, after the last block."""
+        assumptions: tuple[str, ...] = ()
         if self._notes:
             _, text = self._notes[0]
             assumptions += (f"left out the notes below the table, from {quote(text)}",)
@@ -615,11 +602,9 @@ def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
         "Parquet",
         ignored,
         BLOCK_COPIES * 2**20,
-        names != stored,
         categorical=declared,
         unusable=tuple(unusable),
         obstacles=tuple(obstacles),
-        dropped_label=table.find_dropped_label(names, settings),
         captions=_find_captions(columns),
     )
     return Table(columns[:-1], columns[-1], origin=origin)

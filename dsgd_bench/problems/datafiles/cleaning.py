@@ -1,13 +1,8 @@
 """Cleaning of a table: missing cells, unlabeled rows, identifiers and dates.
 
-A table that is usable as it stands keeps all its rows and columns, because stored
-trials depend on them. Its doubtful columns get a warning in `reading`. Any other table
-is cleaned thoroughly, which also removes those columns.
-
 Integers that are mixed with repeating words, such as 1, 2 and 3+, become categories.
-Thorough cleaning also removes rows whose class is ``NA`` or ``?``. A date that is
-stored as a number is not recognized, and the arrays of an ``.npz`` file must be
-complete.
+Rows whose class is ``NA`` or ``?`` are unlabeled. A date that is stored as a number is
+not recognized, and the arrays of an ``.npz`` file must be complete.
 """
 
 from dataclasses import dataclass, field, replace
@@ -19,7 +14,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import inflect
 from dsgd_bench.io.table_layout import quote
 from dsgd_bench.problems.datafiles import column_kinds, columns, notation
-from dsgd_bench.problems.datafiles.settings import FileSettings
+from dsgd_bench.problems.datafiles.settings import REDUCED_REVISION, FileSettings
 from dsgd_bench.problems.datafiles.table import (
     Column,
     NumberColumn,
@@ -88,26 +83,22 @@ class Repairs:
         )
 
 
-def clean_table(
-    table: Table, settings: FileSettings, *, is_thorough: bool = False
-) -> Table:
+def clean_table(table: Table, settings: FileSettings) -> Table:
     """Return a table of sorted categories and of numbers, which are NaN if missing.
-
-    With `is_thorough`, even a table that is usable as it stands is cleaned thoroughly.
 
     Raises
     ------
     ConfigError
         With every column that needs the user's decision.
     """
-    cleaned, repairs, obstacles = _clean(table, settings, is_thorough=is_thorough)
-    if repairs != Repairs() and not is_thorough:
-        del cleaned  # its columns may be large
-        cleaned, repairs, obstacles = _clean(table, settings, is_thorough=True)
+    cleaned, repairs, obstacles = _clean(table, settings)
     if repairs != Repairs():
         ignored = tuple((name, f"ignored, {why}") for name, why in repairs.left_out)
+        is_complete = not (repairs.filled or repairs.with_blanks or repairs.coded)
+        is_reduced = is_complete and not table.origin.unusable
         origin = replace(
             table.origin,
+            revision=REDUCED_REVISION if is_reduced else 0,
             ignored=ignored + table.origin.ignored,
             assumptions=(repairs.describe(), *table.origin.assumptions),
         )
@@ -119,47 +110,21 @@ def clean_table(
     return cleaned
 
 
-def drop_dates(table: Table, settings: FileSettings) -> Table:
-    """Return a cleaned table without its dates, unless they are its only features."""
-    names = [column.name for column in table.features if is_dated(column, settings)]
-    if not 0 < len(names) < len(table.features):
-        return table
-    ignored = tuple((name, f"ignored, {column_kinds.DATES}") for name in names)
-    origin = replace(
-        table.origin, ignored=ignored + table.origin.ignored, is_reduced=True
-    )
-    features = [column for column in table.features if column.name not in names]
-    repairs = Repairs(left_out=[(name, column_kinds.DATES) for name in names])
-    reduced = replace(table, features=features, origin=origin)
-    return reduced.with_notes([repairs.describe()])
-
-
-def is_dated(column: Column, settings: FileSettings) -> bool:
-    """Return whether a feature holds dates, and is not declared categorical."""
-    if isinstance(column, NumberColumn) or column.name in settings.categorical:
-        return False
-    return column_kinds.are_dates(column.texts)
-
-
-def _clean(
-    table: Table, settings: FileSettings, *, is_thorough: bool
-) -> tuple[Table, Repairs, list[str]]:
+def _clean(table: Table, settings: FileSettings) -> tuple[Table, Repairs, list[str]]:
     """Return the parsed table, what was done to it, and the errors of its columns."""
     repairs = Repairs(left_out=list(table.origin.unusable))
     obstacles, usable = list(table.origin.obstacles), []
     for column in table.features:
-        reason = _explain_omission(table, column, settings, is_thorough=is_thorough)
-        if reason:
+        if reason := _explain_omission(table, column, settings):
             repairs.left_out.append((column.name, reason))
         else:
             usable.append(column)
     table = replace(table, features=usable)
 
     try:
-        is_unlabeled = _find_unlabeled(table, settings, is_thorough=is_thorough)
+        is_unlabeled = _find_unlabeled(table, settings)
         repairs.unlabeled_rows = int(is_unlabeled.sum())
-        if is_thorough:
-            _check_label(table, settings, repairs.unlabeled_rows)
+        _check_label(table, settings, repairs.unlabeled_rows)
         if 0 < repairs.unlabeled_rows < table.rows:
             table = select_rows(table, np.flatnonzero(~is_unlabeled))
         table = replace(table, label=columns.parse_label(table, settings))
@@ -188,31 +153,25 @@ def _is_empty(column: Column) -> bool:
     return columns.count_missing(column) == len(column.values)
 
 
-def _explain_omission(
-    table: Table, column: Column, settings: FileSettings, *, is_thorough: bool
-) -> str:
+def _explain_omission(table: Table, column: Column, settings: FileSettings) -> str:
     """Return why a column is not a feature; empty if it is one."""
     if column.name in columns.list_categorical(table, settings):
         return ""
     if isinstance(column, NumberColumn):
-        is_optional = is_thorough and len(table.features) > 1
+        is_optional = len(table.features) > 1
         is_identifier = is_optional and column_kinds.is_identifier(column)
         return column_kinds.IDENTIFIERS if is_identifier else ""
     if columns.holds_measurements(column):
         return ""
-    rows = table.rows
-    if is_thorough:
-        is_absent = np.array([*map(notation.is_absent, column.texts)])
-        rows -= int(is_absent[column.codes].sum())
-    is_rare = columns.has_too_many_values(len(column.texts), rows)
-    if (is_rare or is_thorough) and column_kinds.are_dates(column.texts):
+    if column_kinds.are_dates(column.texts):
         return column_kinds.DATES
+    is_absent = np.array([*map(notation.is_absent, column.texts)])
+    rows = table.rows - int(is_absent[column.codes].sum())
+    is_rare = columns.has_too_many_values(len(column.texts), rows)
     return column_kinds.RARE_TEXT if is_rare else ""
 
 
-def _find_unlabeled(
-    table: Table, settings: FileSettings, *, is_thorough: bool
-) -> NDArray[np.bool_]:
+def _find_unlabeled(table: Table, settings: FileSettings) -> NDArray[np.bool_]:
     """Return a mask of the rows whose label is missing."""
     label = table.label
     if table.origin.has_label:  # separate arrays, whose splits must stay as they are
@@ -224,7 +183,7 @@ def _find_unlabeled(
     if label.name not in columns.list_categorical(table, settings):
         if not columns.has_named_classes(label, settings):
             is_missing = [*map(notation.is_absent, texts)]
-        elif is_thorough:
+        else:
             is_missing = [not x or x.lower() in MISSING_CLASSES for x in texts]
     return np.asarray(np.array(is_missing)[label.codes])
 
@@ -232,11 +191,6 @@ def _find_unlabeled(
 def _check_label(table: Table, settings: FileSettings, unlabeled_rows: int) -> None:
     """Reject a label that is empty, or that is neither named nor the obvious one."""
     name = quote(table.label.name)
-    if table.origin.dropped_label:
-        raise ConfigError(
-            f"has its last column, {quote(table.origin.dropped_label)}, in "
-            "problem.drop: name the label with problem.label"
-        )
     is_doubtful = not settings.label and 2 * unlabeled_rows > table.rows
     if is_doubtful or unlabeled_rows == table.rows:
         raise ConfigError(

@@ -73,10 +73,7 @@ def select_declared_categories(table: Table, settings: FileSettings) -> Table:
     label = table.label
     if label.name in declared and settings.task == "auto" and _is_measured(label):
         names.append(label.name)
-    if not names:
-        return replace(table, origin=replace(table.origin, categorical=()))
-    origin = replace(table.origin, categorical=tuple(names), corrected=True)
-    return replace(table, origin=origin)
+    return replace(table, origin=replace(table.origin, categorical=tuple(names)))
 
 
 def is_numeric(column: Column) -> bool:

@@ -6,7 +6,7 @@ import zlib
 from pathlib import Path
 from typing import Literal
 
-from dsgd_bench.io import file_types, user_text
+from dsgd_bench.io import file_types
 
 Format = Literal["csv", "parquet", "npy", "npz", "libsvm"]
 
@@ -26,7 +26,7 @@ LIBSVM_LINE = re.compile(r"[^\s,;]+\s+(qid|[-+]?\d+):[^\s;]*(\s+\S*:\S*)*")
 """A label followed by INDEX:VALUE pairs."""
 
 
-def detect_format(path: Path) -> Format:
+def detect_format(path: Path, encoding: str) -> Format:
     """Return the format of a file. The reader of that format reports any fault."""
     suffixes = (SUFFIXES.get(suffix.lower()) for suffix in reversed(path.suffixes))
     by_name: Format = next(filter(None, suffixes), "libsvm")
@@ -37,11 +37,7 @@ def detect_format(path: Path) -> Format:
         return "npy"
     if head.startswith(b"PK\x03\x04") and b".npy" in head[: file_types.HEAD_BYTES]:
         return "npz"
-    marks = user_text.BYTE_ORDER_MARKS
-    encoding = next(
-        (name for mark, name in marks if head.startswith(mark)), "utf-8-sig"
-    )
-    text = head.decode(encoding, errors="replace")
+    text = head.decode(encoding, errors="replace").removeprefix("\ufeff")
     if file_types.describe(head) and "\ufffd" in text:
         return "csv"  # its reader names the file type
     lines = [line.partition("#")[0].strip() for line in re.split(r"[\r\n]", text)]

@@ -14,7 +14,6 @@ from dsgd_bench.io.user_numbers import (
     DAY_AND_MONTH,
     NumberFormat,
     is_error_value,
-    is_grouped,
     is_missing,
     is_number,
 )
@@ -84,15 +83,11 @@ class Notation:
     ----------
     format : NumberFormat
         The decimal mark, and whether the other mark is known to separate thousands.
-    signed_groups : bool
-        Whether a converted number had both a sign and thousands separators, which
-        release a1bab741 took for text.
     assumption : str
         The first number whose mark was taken for the decimal mark without evidence.
     """
 
     format: NumberFormat = NumberFormat()  # noqa: RUF009 (immutable)
-    signed_groups: bool = False
     assumption: str = ""
 
     def convert(
@@ -105,7 +100,7 @@ class Notation:
         ConfigError
             If a cell is not a number, or is ambiguous.
         """
-        number_format, decimal = self._column_format(texts), self.format.decimal or "."
+        number_format = self._column_format(texts)
         values = np.full(len(texts), np.nan)
         for index, text in enumerate(texts):
             if is_absent(text):
@@ -118,8 +113,6 @@ class Notation:
                 raise self._error(
                     name, text, locate(index), is_label=is_label
                 ) from None
-            if text[0] in "-+\N{MINUS SIGN}" and is_grouped(text, decimal):
-                self.signed_groups = True
         return values
 
     def _column_format(self, texts: Sequence[str]) -> NumberFormat:

@@ -220,10 +220,7 @@ def _table(
         [_column(names[k], columns[k]) for k in features],
         _column(names[label], columns[label]),
         lambda row: f"index {row}",
-        origin=table.Origin(
-            ignored=table.ignored_columns(names, names, settings),
-            dropped_label=table.find_dropped_label(names, settings),
-        ),
+        origin=table.Origin(ignored=table.ignored_columns(names, names, settings)),
     )
 
 

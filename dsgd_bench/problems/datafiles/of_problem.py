@@ -1,14 +1,8 @@
 """The data file that a problem's settings name, and how it is read."""
 
-from collections.abc import Mapping
 from dataclasses import fields
-from functools import lru_cache
 from pathlib import Path
-from typing import Any
 
-import msgspec
-
-from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
 from dsgd_bench.problems import data
 from dsgd_bench.problems.base import parse_dtype
@@ -48,31 +42,10 @@ def revision(spec: ProblemSpec, path: Path) -> int:
     ConfigError
         If a table is invalid.
     """
-    if detection.detect_format(path) not in ("csv", "parquet"):
+    if detection.detect_format(path, FileSettings.encoding) in ("npz", "libsvm"):
         return 0
     reading = _read(spec, path)
     return reading.revision if reading else 0
-
-
-def has_dates(problem: Mapping[str, Any]) -> bool:
-    """Return whether a study's [problem] would have a table's dates as features."""
-    names = [key.name for key in fields(FileSettings) if key.name in problem]
-    try:
-        kind, file = msgspec.convert([problem["kind"], problem["file"]], list[str])
-        settings = msgspec.convert({key: problem[key] for key in names}, FileSettings)
-        if not data_file(ProblemSpec(kind, settings=dict(problem))):
-            return False
-        return _has_dates(Path(file), settings, input_files.change_key(Path(file)))
-    except (KeyError, ValueError, OSError, ConfigError):  # the study reports them later
-        return False
-
-
-@lru_cache  # a study is read several times
-def _has_dates(path: Path, settings: FileSettings, _version: tuple[int, ...]) -> bool:
-    if detection.detect_format(path) not in ("csv", "parquet"):
-        return False
-    reading = data.load_file(path, parse_dtype("float32"), settings).reading
-    return reading is not None and reading.has_dates
 
 
 def _read(spec: ProblemSpec, path: Path) -> Reading | None:

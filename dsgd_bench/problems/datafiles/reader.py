@@ -21,7 +21,12 @@ from dsgd_bench.problems.datafiles import (
     text_stream,
 )
 from dsgd_bench.problems.datafiles.detection import Format
-from dsgd_bench.problems.datafiles.settings import FileSettings, Reading
+from dsgd_bench.problems.datafiles.settings import (
+    DOUBTFUL_TOTALS_REVISION,
+    TOTALS_REVISION,
+    FileSettings,
+    Reading,
+)
 from dsgd_bench.problems.datafiles.table import Column, NumberColumn, Table, TextColumn
 
 
@@ -45,8 +50,6 @@ def read_samples(
     summary = reading.summarize(content, kind)
     described = reading.describe_columns(content)
     assumptions = reading.list_assumptions(content, settings)
-    has_dates = any(cleaning.is_dated(column, settings) for column in content.features)
-    revised = origin.revised or (content.notation and content.notation.signed_groups)
     rows, held_out = content.rows, content.test_rows or content.rows // divisor or 1
     if content.test_rows:
         order = np.arange(rows)
@@ -63,12 +66,7 @@ def read_samples(
     encoded = samples.encode(parsed, order, training, dtype, standardize=standardize)
     peak = reading.peak_bytes(kind, source_bytes, encoded) + origin.buffer_bytes
     libraries = reading.LIBRARY_BYTES.get(kind, 0)
-    revision = 3 if origin.is_reduced else 2 if origin.corrected else int(bool(revised))
-    if origin.is_reduced and origin.is_restored:
-        revision = 4
-    record = Reading(
-        summary, described, peak, libraries, revision, assumptions, has_dates
-    )
+    record = Reading(summary, described, peak, libraries, origin.revision, assumptions)
     return encoded, training, record
 
 
@@ -76,9 +74,11 @@ def _read_columns(
     path: Path, kind: Format, settings: FileSettings, dtype: np.dtype[Any]
 ) -> Table:
     """Return a table whose columns are numbers or sorted categories."""
-    if kind != "csv" and (settings.separator or settings.header != "auto"):
+    has_dialect = settings.separator or settings.header != "auto"
+    if kind != "csv" and (has_dialect or settings.encoding != FileSettings.encoding):
         raise ConfigError(
-            "is not a CSV file: remove problem.separator and problem.header"
+            "is not a CSV file: remove problem.separator, problem.header and "
+            "problem.encoding"
         )
     if kind == "libsvm":
         return _read_libsvm(path, settings, dtype)
@@ -90,17 +90,15 @@ def _read_columns(
     else:
         content = _clean(content, settings)
     if settings.scaling == "trimmed":
-        content = outliers.trim(cleaning.drop_dates(content, settings))
+        content = outliers.trim(content)
     return content
 
 
-def _clean(
-    content: Table, settings: FileSettings, *, is_thorough: bool = False
-) -> Table:
+def _clean(content: Table, settings: FileSettings) -> Table:
     content = columns.select_declared_categories(content, settings)
     if content.notation is None:
         content = replace(content, notation=columns.find_notation(content, settings))
-    return cleaning.clean_table(content, settings, is_thorough=is_thorough)
+    return cleaning.clean_table(content, settings)
 
 
 def _clean_without_summaries(
@@ -112,26 +110,14 @@ def _clean_without_summaries(
     found = summary_rows.find(content, drops_doubtful=settings.totals == "drop")
     if not found.rows.size:
         return _clean(content, settings).with_notes(found.notes)
-    former = _outline(content, settings)
     if kind == "csv":  # a caption may have turned a column of numbers into text
         content = arrow.read_csv(path, settings, found.rows)
     else:
         kept = np.delete(np.arange(content.rows), found.rows)
         content = cleaning.select_rows(content, kept)
-    cleaned = _clean(content, settings, is_thorough=True).with_notes(found.notes)
-    if former == (cleaned.rows, [column.name for column in cleaned.features]):
-        return cleaned  # these rows had no label, and were never samples
-    origin = replace(cleaned.origin, is_reduced=True, is_restored=found.has_doubt)
-    return replace(cleaned, origin=origin)
-
-
-def _outline(content: Table, settings: FileSettings) -> tuple[int, list[str]] | None:
-    """Return the number of samples and the features of a table, if it is usable."""
-    try:
-        cleaned = _clean(content, settings)
-    except ConfigError:
-        return None
-    return cleaned.rows, [column.name for column in cleaned.features]
+    cleaned = _clean(content, settings).with_notes(found.notes)
+    revision = DOUBTFUL_TOTALS_REVISION if found.has_doubt else TOTALS_REVISION
+    return replace(cleaned, origin=replace(cleaned.origin, revision=revision))
 
 
 def _read_table(path: Path, kind: Format, settings: FileSettings) -> Table:

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 import numpy as np
 
 from dsgd_bench.problems.datafiles import column_kinds
-from dsgd_bench.problems.datafiles.cleaning import MISSING_CLASSES, is_dated
 from dsgd_bench.problems.datafiles.columns import count_missing, find_respelling
 from dsgd_bench.problems.datafiles.detection import Format
 from dsgd_bench.problems.datafiles.notation import MARK_NAMES
@@ -16,7 +15,6 @@ from dsgd_bench.problems.datafiles.table import (
     NumberColumn,
     Table,
     TextColumn,
-    counts_rows,
     list_names,
 )
 
@@ -53,17 +51,6 @@ def list_assumptions(table: Table, settings: FileSettings) -> tuple[str, ...]:
             f"the label is the last column, {label.name!r} ({task}); problem.label "
             "selects another"
         )
-    if dropped := table.origin.dropped_label:
-        assumptions.append(
-            f"warning: {dropped!r} is in problem.drop, so {label.name!r} has become "
-            "the label; name the label with problem.label"
-        )
-    if isinstance(label, TextColumn) and label.name not in settings.categorical:
-        assumptions += [
-            f"the label {text!r} is read as a class; empty these cells if it is missing"
-            for text in label.texts
-            if text.lower() in MISSING_CLASSES
-        ]
     if number:
         mark, other = ".," if "." in number else ",."
         assumptions.append(
@@ -78,12 +65,6 @@ def _list_doubtful_columns(table: Table, settings: FileSettings) -> list[str]:
     doubts = []
     for column in table.features:
         if isinstance(column, TextColumn):
-            if is_dated(column, settings):
-                doubts.append(
-                    f"warning: each of the {len(column.texts):,} dates in column "
-                    f"{column.name!r} is a feature; add it to problem.drop, or to "
-                    "problem.categorical if that is intended"
-                )
             is_declared = column.name in settings.categorical
             if not is_declared and (respelling := find_respelling(column)):
                 code, common = respelling
@@ -92,11 +73,6 @@ def _list_doubtful_columns(table: Table, settings: FileSettings) -> list[str]:
                     f"categories of column {column.name!r}; use one spelling, or add "
                     "it to problem.categorical if that is intended"
                 )
-        elif column_kinds.is_identifier(column):
-            doubts.append(
-                f"column {column.name!r} numbers the rows, but is used as a feature; "
-                "add it to problem.drop if it is an identifier"
-            )
     columns = (*table.features, table.label)
     codes = {column.name: column_kinds.find_missing_code(column) for column in columns}
     for value in dict.fromkeys(filter(None, codes.values())):
@@ -120,7 +96,7 @@ def _describe(column: Column) -> str:
     text = f"{count}numbers from {low:.7g} to {high:.7g}"
     if missing := count_missing(column):
         text += f"; {missing:,} missing"
-    return text + "; it counts the rows, so consider problem.drop" * counts_rows(column)
+    return text
 
 
 def column_bytes(columns: Sequence[Column]) -> int:

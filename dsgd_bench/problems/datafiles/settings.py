@@ -15,7 +15,7 @@ Task = Literal["auto", "classification", "regression"]
 
 Scaling = Literal["auto", "standard", "none", "trimmed"]
 """The scaling of features and targets; ``"auto"`` standardizes all but LIBSVM files.
-``"trimmed"`` also leaves out dates, and a regression's `outliers`."""
+``"trimmed"`` also leaves out a regression's `outliers`."""
 
 ColumnNames = Annotated[tuple[str, ...], Meta(max_length=10_000)]
 """Names of columns of a table."""
@@ -54,6 +54,8 @@ class FileSettings:
         Names of columns whose values are categories, even if they look like numbers.
     totals : str
         See `TotalsRule`.
+    encoding : str
+        Name of the Python codec of a CSV file.
     """
 
     label: str = ""
@@ -65,10 +67,15 @@ class FileSettings:
     header: Header = "auto"
     categorical: tuple[str, ...] = ()
     totals: TotalsRule = "auto"
+    encoding: str = "utf-8"
 
 
 DEFAULT_FILE_SETTINGS = FileSettings()
 """The settings of a study that sets none of them."""
+
+TOTALS_REVISION, DOUBTFUL_TOTALS_REVISION, REDUCED_REVISION = 3, 4, 5
+"""`Reading.revision` of a table that loses its totals, of one that also keeps a
+doubtful total, and of one without gaps that loses other rows or columns."""
 
 
 @dataclass(frozen=True)
@@ -86,14 +93,10 @@ class Reading:
     library_bytes : int
         Approximate memory of the libraries that it loads.
     revision : int
-        0 if release a1bab741 gave the same samples, or none, 2 if release 7fa615a9 gave
-        others, 3 if release 0.10.0 did, and 4 if both it and 0.11.0 did. Values above 0
-        become part of the trial id, so a change that alters the samples of a file must
-        raise it.
+        Part of the trial id, unless it is 0. Stored trials have the values up to 5, so
+        a change that alters the samples of some files must give these a new value.
     assumptions : tuple of str
         The choices that neither the file nor the settings determine.
-    has_dates : bool
-        Whether dates are features, although the settings do not ask for it.
     """
 
     summary: str
@@ -102,7 +105,6 @@ class Reading:
     library_bytes: int
     revision: int
     assumptions: tuple[str, ...] = ()
-    has_dates: bool = False
 
 
 @dataclass(frozen=True)

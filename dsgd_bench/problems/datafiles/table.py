@@ -83,26 +83,18 @@ class Origin:
         The name of each unused column, and the reason.
     buffer_bytes : int
         Approximate memory of the reader's buffers.
-    revised : bool
-        Whether release a1bab741 may have selected other rows or columns.
     has_label : bool
         Whether the format itself says which values are the labels.
     categorical : tuple of str
         The columns that the file itself declares to be categorical.
-    corrected : bool
-        Whether release 7fa615a9 also gave other samples.
     assumptions : tuple of str
         The reader's choices that neither the file nor the settings determine.
     unusable : tuple of (str, str)
         The name of each column that cannot be a feature, and the reason.
     obstacles : tuple of str
         The error of each column that could not be read.
-    dropped_label : str
-        See `find_dropped_label`.
-    is_reduced : bool
-        Whether release 0.10.0 kept rows or columns that are now left out.
-    is_restored : bool
-        Whether release 0.11.0 also left out a row that is now kept.
+    revision : int
+        See `settings.Reading.revision`.
     captions : mapping of int to str
         The cell of each row that matches `column_kinds.CAPTION`, in any column.
     """
@@ -110,16 +102,12 @@ class Origin:
     dialect: str = ""
     ignored: tuple[tuple[str, str], ...] = ()
     buffer_bytes: int = 0
-    revised: bool = False
     has_label: bool = False
     categorical: tuple[str, ...] = ()
-    corrected: bool = False
     assumptions: tuple[str, ...] = ()
     unusable: tuple[tuple[str, str], ...] = ()
     obstacles: tuple[str, ...] = ()
-    dropped_label: str = ""
-    is_reduced: bool = False
-    is_restored: bool = False
+    revision: int = 0
     captions: Mapping[int, str] = field(default_factory=dict)
 
 
@@ -214,7 +202,8 @@ def select_columns(
     Raises
     ------
     ConfigError
-        If a setting names no single column, or no feature remains.
+        If a setting names no single column, the label is dropped, or no feature
+        remains.
     """
     for key, wanted in (
         ("label", [settings.label]),
@@ -236,6 +225,12 @@ def select_columns(
             f"has its label in column {quote(settings.label)}: remove that name from "
             "problem.drop"
         )
+    last = next(filter(None, reversed(names)), "")
+    if last and last in settings.drop and not settings.label:
+        raise ConfigError(
+            f"has its last column, {quote(last)}, in problem.drop: name the label with "
+            "problem.label"
+        )
     kept = [k for k, name in enumerate(names) if name and name not in settings.drop]
     if len(kept) < 2:
         raise ConfigError(
@@ -245,12 +240,6 @@ def select_columns(
     if names.count(names[label]) > 1:
         raise ConfigError(f"has two columns named {quote(names[label])}: rename one")
     return [k for k in kept if k != label], label
-
-
-def find_dropped_label(names: Sequence[str], settings: FileSettings) -> str:
-    """Return the last column's name if it is dropped, and no label is named."""
-    last = next(filter(None, reversed(names)), "")
-    return last if last in settings.drop and not settings.label else ""
 
 
 def reject_column_settings(settings: FileSettings, kind: str) -> None:

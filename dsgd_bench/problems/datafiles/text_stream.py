@@ -8,21 +8,22 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, TextIO
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import file_types, files, user_text
+from dsgd_bench.io import file_types, files
+from dsgd_bench.io.table_layout import quote
 from dsgd_bench.problems.datafiles import table
 
 SCAN_BYTES = 2**20
 """Number of bytes that are checked at a time."""
 
-MULTIBYTE = re.compile("[^\0-\x7f\ufeff\ufffd]")
-"""A character that was decoded from several valid bytes of UTF-8."""
-
-UNDEFINED_BYTE = re.compile(b"[\x81\x8d\x8f\x90\x9d]")
-"""A byte that Windows-1252 does not define."""
+ENCODING_REMEDY = (
+    'save it as UTF-8, or set problem.encoding to its encoding, such as "cp1252" or '
+    '"utf-16"'
+)
 
 OTHER_TEXT = {
     r"version https://git-lfs": "is a Git LFS pointer: fetch it with git lfs pull",
@@ -37,6 +38,17 @@ def reject_other_text(head: str) -> None:
     for pattern, message in OTHER_TEXT.items():
         if re.match(rf"\s*(?:{pattern})", head):
             raise ConfigError(message)
+
+
+def check_encoding(encoding: str) -> None:
+    """Raise `ConfigError` unless Python can read a file with the codec of that name."""
+    try:
+        "a".encode(encoding).decode(encoding, "replace")
+    except (LookupError, ValueError):
+        raise ConfigError(
+            f"cannot be read in the unknown encoding {quote(encoding)}: set "
+            'problem.encoding to a text codec of Python, such as "cp1252" or "utf-16"'
+        ) from None
 
 
 @contextmanager
@@ -75,63 +87,47 @@ def read_chunks(stream: BinaryIO) -> Iterator[bytes]:
 
 @dataclass(frozen=True)
 class TextFile:
-    """A text file with its encoding and an upper bound on its number of lines.
-
-    A file `is_mixed` if it is neither UTF-8 nor Windows-1252 throughout. Only its bytes
-    that are invalid in UTF-8 are then read as Windows-1252.
-    """
+    """A text file with its encoding and an upper bound on its number of lines."""
 
     path: Path
     encoding: str
     max_lines: int
-    is_mixed: bool = False
 
     @classmethod
-    def scan(cls, path: Path) -> "TextFile":
-        """Read a file once to find its encoding, as `user_text.read_export` does.
+    def scan(cls, path: Path, encoding: str) -> "TextFile":
+        """Read a file once, to check its text and to count its lines.
 
         Raises
         ------
         ConfigError
-            As `open_binary`, or if the file is not text.
+            As `open_binary`, or if the file is not text in that encoding.
         """
+        decoder, lines = codecs.getincrementaldecoder(encoding)(), 1
         with open_binary(path) as stream:
-            head = stream.read(file_types.HEAD_BYTES)
+            binary = file_types.describe(stream.read(file_types.HEAD_BYTES))
             stream.seek(0)
-            marks = user_text.BYTE_ORDER_MARKS
-            marked = next((name for mark, name in marks if head.startswith(mark)), "")
-            decoder = codecs.getincrementaldecoder(marked or "UTF-8")("replace")
-            strict, lines, encoding = codecs.getincrementaldecoder("UTF-8")(), 1, marked
-            is_foreign = False  # to Windows-1252
-            for chunk in read_chunks(stream):
-                text = decoder.decode(chunk)
-                if not (is_foreign or text.isascii()):
-                    found = MULTIBYTE.search(text) or UNDEFINED_BYTE.search(chunk)
-                    is_foreign = bool(found)
-                if "\0" in text:
-                    raise _nul_error(head, text, lines)
-                lines += text.count("\n") + text.count("\r") - text.count("\r\n")
+            for chunk in chain(read_chunks(stream), [b""]):
                 try:
-                    encoding = encoding or strict.decode(chunk)[:0]
-                except UnicodeDecodeError:
-                    encoding = "Windows-1252"
-        if strict.getstate()[0] and not encoding:  # an incomplete last character
-            encoding = "Windows-1252"
-        if encoding and not marked and (binary := file_types.describe(head)):
-            raise ConfigError(binary)
-        if encoding and not marked and is_foreign:
-            return cls(path, "UTF-8", lines, is_mixed=True)
-        return cls(path, encoding or "UTF-8", lines)
+                    text, nul, _ = decoder.decode(chunk, not chunk).partition("\0")
+                except UnicodeError as error:
+                    if isinstance(error, UnicodeDecodeError):
+                        lines += error.object.count(b"\n", 0, error.start)
+                    fault = f"is not {encoding.upper()} at line {lines}"
+                    raise ConfigError(binary or f"{fault}: {ENCODING_REMEDY}") from None
+                lines += text.count("\n") + text.count("\r") - text.count("\r\n")
+                if nul:  # UTF-16 without a byte order mark is often valid UTF-8
+                    fault = f"has a NUL character at line {lines}"
+                    raise ConfigError(binary or f"{fault}: {ENCODING_REMEDY}")
+        return cls(path, encoding, lines)
 
     @contextmanager
     def reader(self) -> Iterator["TextReader"]:
         """Open the file at its beginning."""
-        with open_binary(self.path) as stream:
-            if stream.read(len(codecs.BOM_UTF8)) != codecs.BOM_UTF8:
-                stream.seek(0)
-            errors = user_text.LEGACY_BYTES if self.is_mixed else "replace"
-            with io.TextIOWrapper(stream, self.encoding, errors) as text:
-                yield TextReader(text)
+        with (
+            open_binary(self.path) as stream,
+            io.TextIOWrapper(stream, self.encoding) as text,
+        ):
+            yield TextReader(text)
 
 
 class TextReader:
@@ -143,17 +139,7 @@ class TextReader:
     def read_lines(self, characters: int) -> str:
         """Return about that many characters, up to the end of a line; "" at the end."""
         text = self._stream.read(characters) + self._stream.readline()
+        text = text.replace("\ufeff", "")  # concatenated files have several
         if text and not text.endswith("\n"):
             text += "\n"
-        return text.replace("\ufeff", "")  # concatenated files have several
-
-
-def _nul_error(head: bytes, text: str, line: int) -> ConfigError:
-    if binary := file_types.describe(head):
-        return ConfigError(binary)
-    if 4 * text.count("\0") > len(text):
-        return ConfigError(
-            "has a NUL in every other byte, like UTF-16: save it as UTF-8"
-        )
-    line += text.count("\n", 0, text.index("\0"))
-    return ConfigError(f"has a NUL character at line {line}: remove it")
+        return text

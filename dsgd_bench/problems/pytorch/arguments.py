@@ -18,7 +18,7 @@ WORKLOAD_ARGUMENTS = ("seed", "dtype")
 RESERVED_NAMES = ("kind", "batch", "dtype", "shards", "tokens_per_sample", "workload")
 """Keys of [problem] that cannot be settings of the user's function."""
 
-SHARED_NAMES = ("separator", "decimal", "header", "categorical", "totals")
+SHARED_NAMES = ("separator", "decimal", "header", "categorical", "totals", "encoding")
 """Settings of the kind that yield to a module's arguments of the same name.
 
 A new setting of the kind belongs here, because users' modules may have its name.

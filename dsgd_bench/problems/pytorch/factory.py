@@ -55,6 +55,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
     header: Header = "auto",
     categorical: ColumnNames = (),
     totals: TotalsRule = "auto",
+    encoding: str = "utf-8",
     length: SmallPositiveInt = DEFAULT_LENGTH,
     samples: PositiveInt = GeneratedSize.samples,
     features: PositiveInt = GeneratedSize.features,
@@ -82,7 +83,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         returns a module, as ``"package.module:name"`` or ``"file.py:name"``. If it has
         parameters named ``shape`` or ``classes``, it receives them from the data.
         Its other keyword arguments are further settings, and take precedence over
-        `separator`, `decimal`, `header`, `categorical` and `totals`.
+        `separator`, `decimal`, `header`, `categorical`, `totals` and `encoding`.
     shape : tuple of int
         Shape of one sample, such as (3, 32, 32). Samples are flat by default.
     data : str
@@ -129,6 +130,7 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         header,
         tuple(categorical),
         totals,
+        encoding,
     )
     if data == "text":
         reject_unused_settings(data, size, folder, "", settings)

@@ -111,10 +111,9 @@ def random_example(seed):
         quoting=rng.choice([csv.QUOTE_MINIMAL] * 3 + [csv.QUOTE_ALL]),
         lineterminator=rng.choice(["\n", "\r\n", "\r"]),
     ).writerows(titles + table)
-    content = text.getvalue().encode(
-        rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-    )
-    keys = {"separator": separator, "decimal": locale[0]}
+    encoding = rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+    content = text.getvalue().encode(encoding)
+    keys = {"separator": separator, "decimal": locale[0], "encoding": encoding}
     keys["header"] = len(titles) + 1 if titles else bool(names)
     return Example(
         gzip.compress(content) if rng.random() < 0.1 else content,

@@ -49,7 +49,7 @@ def test_checkpoint_time_adds_the_baseline_under_roll_back():
     [
         b"\xef\xbb\xbfSeconds;Rank;Event\r\n1,5;2;Down\r\n3,0;2;UP\r\n;;\r\n",
         b'Spot trace\n\n"rank","state","time",note\n2,down,1.50,x\n2,up,3,\n',
-        CLEAN.replace(",", "\t").encode("utf-16"),
+        CLEAN.replace(",", "\t").encode(),
     ],
 )
 def test_trace_from_a_spreadsheet_reads_like_a_clean_one(tmp_path, content):

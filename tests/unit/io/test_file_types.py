@@ -110,6 +110,7 @@ def test_reads_libsvm_with_any_name_and_line_endings(tmp_path, content):
         (b"label,x\n1,0.5\n", "line 1 .* this is CSV"),
         (b"\0\1\xff", "line 1 has binary data"),
         (LIBSVM.decode().encode("utf-16"), "is UTF-16: save it as UTF-8"),
+        (LIBSVM.decode().encode("utf-16-le"), "is UTF-16: save it as UTF-8"),
     ],
 )
 def test_a_libsvm_error_names_its_line_and_cause(tmp_path, content, message):

@@ -39,8 +39,8 @@ def test_stderr_error_is_dropped(monkeypatch):
     ("encoding", "expected"),
     [
         ("utf-8", "\u2013 loss \u2264 1 \xb1 2 \xb5s \xd7 caf\xe9 \u65e5 ?"),
-        ("latin-1", "- loss <= 1 \xb1 2 \xb5s \xd7 caf\xe9 \\u65e5 ?"),
-        ("ascii", "- loss <= 1 +/- 2 us x caf\\xe9 \\u65e5 ?"),
+        ("latin-1", "\\u2013 loss \\u2264 1 \xb1 2 \xb5s \xd7 caf\xe9 \\u65e5 ?"),
+        ("ascii", r"\u2013 loss \u2264 1 \xb1 2 \xb5s \xd7 caf\xe9 \u65e5 ?"),
     ],
 )
 @pytest.mark.parametrize("is_command", [False, True])

@@ -57,8 +57,7 @@ def values(rows):
         f"# rank,seconds,factor\n{PLAIN}#9,3,4\n########\n### 3\n#TODO!\n#A,B,1\n",
         "\ufeffseconds,rank,factor\n0,3,1.5\n\ufeffseconds,rank,factor\n60,3,4\n",
         PLAIN.replace("\n", "\r"),
-        PLAIN.replace(",", "\t").encode("utf-16"),  # Excel's "Unicode text"
-        f"Mesur\xe9 \xe0 Lyon\n{PLAIN}".encode("cp1252"),
+        f"Mesur\xe9 \xe0 Lyon\n{PLAIN}",
         pytest.param(gzip.compress(PLAIN.encode()), id="gzip"),
         pytest.param(bz2.compress(PLAIN.encode()), id="bzip2"),
         pytest.param(lzma.compress(PLAIN.encode()), id="xz"),
@@ -114,9 +113,10 @@ def test_an_unused_column_shows_the_decimal_mark_unless_it_may_be_a_date(tmp_pat
         read(tmp_path, text.format("1.125", "24.12"))
 
 
-def test_a_name_is_the_same_in_joined_files_of_two_encodings(tmp_path):
-    content = "from,to\n0,Z\xfcrich\n".encode() + "1,Z\xfcrich\n".encode("cp1252")
-    assert read(tmp_path, content, CABLES) == ["0,Z\xfcrich", "1,Z\xfcrich"]
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le", "utf-16-be"])
+def test_another_encoding_is_rejected(tmp_path, encoding):
+    with pytest.raises(ConfigError, match=r"line .*: save it as UTF-8"):
+        read(tmp_path, "from,to\n0,Z\xfcrich\n".encode(encoding), CABLES)
 
 
 def test_plain_numbers_keep_their_spelling_and_so_the_trial_id(tmp_path):
@@ -142,7 +142,7 @@ def test_link_bandwidth_is_optional(tmp_path, text):
     assert read(tmp_path, text, CABLES) == ["0,A", "1,A"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_switch_names_may_have_accents(tmp_path, encoding):
     text = "from,to,rate\n0\u20131,Z\xfcrich 1,2.5E+10\n"
     rows = read(tmp_path, text.encode(encoding), CABLES)

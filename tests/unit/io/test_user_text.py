@@ -48,10 +48,8 @@ def error_message(tmp_path):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (STUDY.encode("utf-16"), "the file is UTF-16: save it as UTF-8"),
-        (b"\xfe\xff" + STUDY.encode("utf-16-be"), "the file is UTF-16"),
-        (STUDY.encode("utf-16-le"), "like UTF-16: save it as UTF-8"),
-        (STUDY.encode("utf-32"), "the file is UTF-32: save it as UTF-8"),
+        (STUDY.encode("utf-16"), "line 1, column 1 (byte 0xff): save it as UTF-8"),
+        (STUDY.encode("utf-16-le"), "UTF-16 or a damaged file: save it as UTF-8"),
         (b"[study]\n# \xe9t\xe9\n", "not UTF-8 at line 2, column 3 (byte 0xe9)"),
         (b"[study]\nranks = 2\0\n", "a NUL character at line 2, column 10"),
         (

@@ -114,7 +114,7 @@ def test_a_missing_image_shifts_no_label(source, root):
 
 SAVED_FORMS = {
     "windows": lambda text: codecs.BOM_UTF8 + text.replace("\n", "\r\n").encode(),
-    "utf-16": lambda text: text.replace(",", "\t").encode("utf-16"),
+    "tabs": lambda text: text.replace(",", "\t").encode(),
     "semicolons": lambda text: text.replace(",", ";").rstrip().encode(),
     "title": lambda text: (
         f"ImageNet labels 2012\n\n# of n01440764\n{text}\n,,\n".encode()

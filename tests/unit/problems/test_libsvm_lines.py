@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from dsgd_bench.problems.libsvm_lines import LibsvmLines, NotTextError
+from dsgd_bench.problems.libsvm_lines import LibsvmLines
 
 
 @pytest.mark.parametrize("encode", [bytes, gzip.compress])
@@ -19,8 +19,3 @@ def test_explanation_quotes_the_last_line_and_recognizes_csv():
     lines = LibsvmLines(io.BytesIO(b"1 1:1\n0,2,3\n"))
     list(lines)
     assert lines.explain(ValueError()).startswith('line 2 is "0,2,3": this is CSV')
-
-
-def test_rejects_utf16():
-    with pytest.raises(NotTextError, match="save it as UTF-8"):
-        list(LibsvmLines(io.BytesIO("1 1:1\n".encode("utf-16"))))

@@ -51,6 +51,7 @@ def test_values_accept_units(flag, text, value):
         ("bandwidth", "10GB/s", "bytes per second"),
         ("bandwidth", "10gb", "bytes per second"),
         ("bandwidth", "10", "is not a bit rate from 1000"),
+        ("bandwidth", "25000", "has no unit: write 25000M for Mbit/s"),
         ("latency", "5m", "is not a number of seconds"),
         ("gradient-time", "2min", "the unit may be s, ms, us or ns"),
         ("gradient-time", "0,3", "is not a number of seconds"),

@@ -8,7 +8,7 @@ import pytest
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import data
-from dsgd_bench.problems.datafiles import arrow, of_problem
+from dsgd_bench.problems.datafiles import arrow
 from dsgd_bench.problems.datafiles.settings import FileSettings
 
 ROWS = range(60)
@@ -104,17 +104,15 @@ def test_unusable_columns_are_left_out(read, cells, reason):
     assert f'left out "c" ({reason}' in notes(dataset)
 
 
-def test_a_usable_table_keeps_its_doubtful_parts_with_a_warning(read):
+@pytest.mark.parametrize(("x", "revision"), [(X, 5), (GAPS, 0)])
+def test_row_numbers_identifiers_and_dates_are_always_left_out(read, x, revision):
     table = {"n": ROWS, "user_id": range(0, 420, 7), "day": DAYS[:3] * 20}
-    table |= {"note": ["--"] * 60, "x": X, "y": ["+", "-", "NA"] * 20}
-    kept = read(table)
-    assert (len(features(kept)), kept.classes, kept.reading.revision) == (7, 3, 0)
-    for subject in "'n'", "'user_id'", "3 dates in column 'day'", "'NA'":
-        assert subject in notes(kept)
-
-    cleaned = read(table | {"x": GAPS})
+    table |= {"note": ["--"] * 60, "x": x, "y": ["+", "-", "NA"] * 20}
+    cleaned = read(table)
     assert (features(cleaned), cleaned.classes) == (["note=--", "x"], 2)
-    declared = read(table | {"x": GAPS}, categorical=("day", "y"))
+    assert 'left out "n", "user_id" (identifiers)' in notes(cleaned)
+    assert cleaned.reading.revision == revision
+    declared = read(table, categorical=("day", "y"))
     assert (len(features(declared)), declared.classes) == (5, 3)
 
 
@@ -129,9 +127,9 @@ def test_an_unusable_label_is_neither_moved_nor_offered_for_dropping(read, last)
 
 def test_dropping_the_last_column_calls_for_a_label(read):
     table, drop = {"x": X, "y": Y, "last": Y}, ("last",)
-    assert "'y' has become the label" in notes(read(table, drop=drop))
     with pytest.raises(ConfigError, match="name the label"):
-        read(table | {"x": GAPS}, drop=drop)
+        read(table, drop=drop)
+    assert features(read(table, drop=drop, label="y")) == ["x"]
 
 
 def test_one_message_lists_every_obstacle(read):
@@ -145,15 +143,6 @@ def test_a_total_row_is_found_despite_gaps(read):
     dataset = read({"x": [*GAPS, total], "y": [*X, sum(X)]})
     assert len(all_inputs(dataset)) == 60
     assert "of totals, averages or notes: row 62" in notes(dataset)
-
-
-def test_trimming_leaves_out_the_dates_of_a_complete_table(read):
-    table = {"day": DAYS[:3] * 20, "x": X, "y": Y}
-    trimmed = read(table, scaling="trimmed")
-    assert (features(trimmed), trimmed.reading.revision) == (["x"], 3)
-    assert 'left out "day" (dates)' in notes(trimmed)
-    declared = read(table, scaling="trimmed", categorical=("day",))
-    assert (len(features(declared)), declared.reading.revision) == (4, 0)
 
 
 @pytest.mark.parametrize("variant", ["East", "east.", "\uff45ast"])
@@ -185,25 +174,15 @@ def test_parquet_nulls_and_dates_are_read_like_those_of_a_csv_file(read, tmp_pat
     np.testing.assert_array_equal(binary.labels, text.labels)
 
 
-@pytest.mark.parametrize(
-    ("kind", "version", "has_dates", "scaling"),
-    [
-        ("mlp", "sweep-2", True, "trimmed"),
-        ("softmax", "sweep-2", True, "trimmed"),
-        ("logistic", "sweep-2", False, "auto"),
-        ("mlp", "sweep-settings", True, "auto"),
-    ],
-)
-def test_only_old_sweeps_train_on_dates(tmp_path, kind, version, has_dates, scaling):
-    path, first = tmp_path / "table.csv", DAYS[:3] * 20 if has_dates else Y[::-1]
-    rows = [("first", "x", "y"), *zip(first, X, Y, strict=True)]
-    path.write_text("".join(f"{a},{b},{c}\n" for a, b, c in rows))
+@pytest.mark.parametrize(("kind", "scaling"), [("mlp", "trimmed"), ("softmax", "auto")])
+def test_the_sweep_trims_the_table_of_an_mlp(tmp_path, kind, scaling):
+    path = tmp_path / "table.csv"
+    path.write_text("".join(f"{x},{y}\n" for x, y in zip(X, Y, strict=True)))
     tables = {
         "problem": {"kind": kind, "file": str(path), "batch": 2},
         "study": {"ranks": 2, "reference_ranks": 2},
-        "tune": {"reuse": version, "pilot": True},
+        "tune": {"reuse": "sweep-2", "pilot": True},
         "algorithm": {"kind": "allreduce"},
     }
     problem = read_study(tables).trials[0].problem
     assert problem.settings["scaling"] == scaling
-    assert of_problem.describe(problem).has_dates == (version == "sweep-settings")

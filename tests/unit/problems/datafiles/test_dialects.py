@@ -86,7 +86,8 @@ def test_random_tables_are_read_exactly(tmp_path, monkeypatch, block):
     monkeypatch.setattr(arrow, "BLOCK_CHARACTERS_PER_COLUMN", 1)
     seeds = range(block, block + 200)
     needed = [check(seed, tmp_path / "table.csv") for seed in seeds]
-    assert sum(map(bool, needed)) < len(seeds) / 3  # asking is the exception
+    dialects = [keys.keys() - {"encoding"} for keys in needed]
+    assert sum(map(bool, dialects)) < len(seeds) / 3  # asking is the exception
 
 
 @pytest.fixture
@@ -103,28 +104,27 @@ WEATHER = "rain,windy,yes\nrain,calm,no\nsunny,calm,yes\n" * 4
 
 
 @pytest.mark.parametrize(
-    ("text", "first", "revision"),
+    ("text", "first"),
     [
-        ("q;n;y\n0,14;20.630;a\n0,5;980;b\n", {"q": 0.14, "n": 20630}, 0),
-        ('q,n,y\n0.14,"20,111",a\n0.5,980,b\n', {"q": 0.14, "n": 20111}, 0),
-        ("n,y\n1.250,a\n2.125,b\n", {"n": 1.25}, 0),
-        ("n;q;y\n1.250;7.77;a\n980;3.25;b\n", {"n": 1.25}, 0),
-        ('n,y\n"-1,029.88",a\n5.5,b\n', {"n": -1029.88}, 1),
-        ('n,y\n1,"-1,029.88"\n2,"-2,000.50"\n', {"y": -1029.88}, 1),
-        ("\N{MINUS SIGN}1.5,a\n2,b\n3,a\n", {"column1": -1.5}, 1),
-        ("n,via,y\n38,mail;web,a\n21,web;shop,b\n", {"via": "mail;web"}, 1),
-        ("Title,,,,\nn,m,y,,\n2.8,51,a,,\n2.0,49,b,,\n", {"n": 2.8, "y": "a"}, 1),
-        ("n,y,__index_level_0__\n5,a,1\n6,b,3\n", {"n": 5, "y": "a"}, 1),
-        ("Unnamed: 0,n,y\n0,5,a\n1,6,b\n", {"n": 5}, 0),
-        ("sep=;\nn;y\n5;a\n6;b\n", {"n": 5}, 0),
+        ("q;n;y\n0,14;20.630;a\n0,5;980;b\n", {"q": 0.14, "n": 20630}),
+        ('q,n,y\n0.14,"20,111",a\n0.5,980,b\n', {"q": 0.14, "n": 20111}),
+        ("n,y\n1.250,a\n2.125,b\n", {"n": 1.25}),
+        ("n;q;y\n1.250;7.77;a\n980;3.25;b\n", {"n": 1.25}),
+        ('n,y\n"-1,029.88",a\n5.5,b\n', {"n": -1029.88}),
+        ('n,y\n1,"-1,029.88"\n2,"-2,000.50"\n', {"y": -1029.88}),
+        ("\N{MINUS SIGN}1.5,a\n2,b\n3,a\n", {"column1": -1.5}),
+        ("n,via,y\n38,mail;web,a\n21,web;shop,b\n", {"via": "mail;web"}),
+        ("Title,,,,\nn,m,y,,\n2.8,51,a,,\n2.0,49,b,,\n", {"n": 2.8, "y": "a"}),
+        ("n,y,__index_level_0__\n5,a,1\n6,b,3\n", {"n": 5, "y": "a"}),
+        ("Unnamed: 0,n,y\n0,5,a\n1,6,b\n", {"n": 5}),
+        ("sep=;\nn;y\n5;a\n6;b\n", {"n": 5}),
     ],
 )
-def test_unambiguous_files_need_no_key(read, text, first, revision):
+def test_unambiguous_files_need_no_key(read, text, first):
     dataset = read(text)
     columns = recover_columns(dataset)
     assert {name: columns[name][0] for name in first} == first
     assert not any("_" in name or ":" in name for name in columns)
-    assert dataset.reading.revision == revision
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,6 @@ def test_a_commented_row_is_skipped_and_stated(read, separator, first, drop, at)
     dataset = read(text.replace(",", separator), label="y", drop=drop)
     assert recover_columns(dataset)["n"] == [k + 0.5 for k in range(30)]
     assert "skipped as comments" in dataset.reading.assumptions[0]
-    assert dataset.reading.revision == 2
 
 
 @pytest.mark.parametrize(
@@ -281,12 +280,32 @@ def test_commands_state_the_assumed_label_and_mark(tmp_path, monkeypatch, capsys
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_row_numbers_among_the_features_get_a_note(read, first):
-    rows = [f"{first + k},{k % 7},{'ab'[k % 2]}" for k in range(30)]
-    text = "\n".join(["id,x,y", *rows])
-    (note,) = read(text, label="y").reading.assumptions
-    assert note.startswith("column 'id' numbers the rows, but is used as a feature")
-    assert read(text, label="y", drop=("id",)).reading.assumptions == ()
+@pytest.mark.parametrize("suffix", ["csv", "npy"])
+def test_leaving_out_row_numbers_changes_the_trial_id(
+    tmp_path, monkeypatch, first, suffix
+):
+    monkeypatch.chdir(tmp_path)
+    Path("s.toml").write_text(STUDY.replace("csv", suffix))
+    matrix = np.array([[first + k, k % 7 + 0.5, k % 2] for k in range(30)])
+    np.savetxt("t.csv", matrix, "%g", ",")
+    np.save("t.npy", matrix)
+    (trial,) = read_study(Path("s.toml")).trials
+    assert data.load_file(Path(f"t.{suffix}"), np.dtype(float)).inputs.shape == (25, 1)
+    (file,) = trial.inputs
+    earlier = structs.replace(trial, inputs=(structs.replace(file, reading=0),))
+    assert trial_id(trial) != trial_id(earlier)
+    assert short_hashes(trial.inputs) != short_hashes(earlier.inputs)
+    with pytest.raises(ConfigError, match="read differently"):  # a queued job
+        inputs.verify(earlier, tmp_path)
+
+
+@pytest.mark.parametrize("kind", ["softmax", "logistic", "mlp"])
+def test_a_study_names_the_encoding(tmp_path, monkeypatch, kind):
+    monkeypatch.chdir(tmp_path)
+    Path("s.toml").write_text(STUDY.replace("softmax", kind) + 'encoding = "cp1251"')
+    Path("t.csv").write_text("x;y\n" + "1,5;да\n2,5;нет\n" * 4, encoding="cp1251")
+    (cost,) = plan.estimate_costs(read_study(Path("s.toml")))
+    assert cost.reading.columns[-1] == ("y", 'label, 2 classes: "да", "нет"')
 
 
 def test_samples_that_equal_the_header_are_kept(read):
@@ -305,20 +324,6 @@ def test_late_rows_decide_like_early_ones(read, monkeypatch):
     assert columns["y"] == [*range(100, 250), 7]
     with pytest.raises(ConfigError, match='"x" at row 154 in column "y"'):
         read(text + "1.000,5;w;;x\n", drop=("note",))
-
-
-def test_a_changed_reading_changes_the_trial_id(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / "s.toml").write_text(STUDY)
-    for value, reading in ('"1,029.88"', 0), ('"-1,029.88"', 1):
-        (tmp_path / "t.csv").write_text(f"n,y\n{value},a\n5.5,b\n")
-        (trial,) = read_study(Path("s.toml")).trials
-        (file,) = trial.inputs
-        earlier = structs.replace(trial, inputs=(structs.replace(file, reading=0),))
-        assert (trial_id(trial) != trial_id(earlier)) == bool(reading)
-    assert short_hashes(trial.inputs) != short_hashes(earlier.inputs)
-    with pytest.raises(ConfigError, match="read differently"):  # a queued job
-        inputs.verify(earlier, tmp_path)
 
 
 def test_plan_shows_every_column_and_the_memory(tmp_path, monkeypatch, capsys):

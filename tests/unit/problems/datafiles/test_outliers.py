@@ -32,11 +32,8 @@ def test_the_sweep_leaves_out_the_row_and_names_its_column(rows, cell, tmp_path)
     assert "599 rows" in notes
 
 
-@pytest.mark.parametrize(
-    "change", ["problem.scaling=standard", "tune.reuse=sweep-settings"]
-)
-def test_a_written_scaling_and_version_1_keep_all_rows(rows, change, tmp_path):
-    assert "600 rows" in read_notes(tmp_path, rows, change)
+def test_a_written_scaling_keeps_all_rows(rows, tmp_path):
+    assert "600 rows" in read_notes(tmp_path, rows, "problem.scaling=standard")
 
 
 def test_a_classification_keeps_all_rows(rows, tmp_path):

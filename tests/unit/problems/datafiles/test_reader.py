@@ -17,7 +17,7 @@ from dsgd_bench.problems.datafiles.settings import FileSettings
 
 FLOAT = np.dtype(float)
 X = np.array([[0.25 * k - 1, 1000.5 * k * k] for k in range(24)])
-SPECIES = ["iris", "NA", "rosé"]
+SPECIES = ["iris", "none", "rosé"]
 CODES = np.arange(24) // 8  # sorted by label
 Y = np.array(SPECIES)[CODES]
 BODY = "".join(f"{a},{b},{y}\n" for (a, b), y in zip(X, Y, strict=True))
@@ -71,8 +71,6 @@ FORMS = {
     "no header": BODY,
     "commented header": "# " + CSV,
     "BOM and CRLF": "\ufeff" + CSV.replace("\n", "\r\n"),
-    "UTF-16": CSV.encode("utf-16"),
-    "Windows-1252": CSV.encode("cp1252"),
     "decimal commas": CSV.replace(",", ";").replace(".", ","),
     "decimal commas, no header": BODY.replace(",", ";").replace(".", ","),
     "quotes": "".join('"' + line.replace(",", '","') + '"\n' for line in LINES),
@@ -97,7 +95,7 @@ FORMS = {
 def test_every_form_gives_the_same_samples(load, form):
     dataset = load(FORMS[form])
     assert_is_the_sample(dataset)
-    assert dataset.reading.revision == 0  # release a1bab741 read them all
+    assert dataset.reading.revision == 0
 
 
 @pytest.mark.slow
@@ -124,9 +122,7 @@ def test_parquet_text_in_any_encoding_beside_a_leftover_index(load, encoding):
     options = {"use_dictionary": False, "column_encoding": {"kind": encoding}}
     buffer = io.BytesIO()
     parquet.write_table(pa.table(columns), buffer, row_group_size=5, **options)
-    dataset = load(buffer.getvalue())
-    assert_is_the_sample(dataset)
-    assert dataset.reading.revision == 1
+    assert_is_the_sample(load(buffer.getvalue()))
 
 
 @pytest.mark.slow
@@ -149,25 +145,46 @@ def test_a_declared_categorical_is_not_a_number(load, kind, writer):
     dataset = load(content)
     names = dataset.preprocessing["feature_names"].tolist()
     assert names == ["store=101", "store=205", "store=990"]
-    assert (dataset.classes, dataset.reading.revision) == (25, 2)
+    assert dataset.classes == 25
     assert load(content, task="regression").regression
 
 
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
 @pytest.mark.parametrize(
-    ("labels", "classes"),
+    ("encoding", "word", "fault"),
     [
-        (["grün".encode(), b"rot", "grün".encode("cp1252")], ["grün", "rot"]),
-        ([b"a\x81", b"a\x8d", b"b"], ["a\x81", "a\x8d", "b"]),
+        ("cp1250", "średni", "is not UTF-8 at line 3"),
+        ("cp1251", "низкий", "is not UTF-8 at line 3"),
+        ("shift_jis", "表示", "is not UTF-8 at line 3"),
+        ("utf-16", "low", "is not UTF-8 at line 1"),
+        ("utf-16-le", "low", "has a NUL character at line 1"),
+        ("utf-16-be", "low", "has a NUL character at line 1"),
     ],
 )
-def test_bytes_of_other_encodings_neither_split_nor_merge_classes(
-    load, labels, classes
-):
-    rows = (b"%d.5,%s\n" % (k, labels[k // 10]) for k in range(30))
-    dataset = load(b"a,y\n" + b"".join(rows), label="y")
-    assert dataset.preprocessing["class_names"].tolist() == classes
-    assert "read as Windows-1252" in dataset.reading.assumptions[0]
-    assert dataset.reading.revision == 2
+def test_another_encoding_must_be_named(load, pack, encoding, word, fault):
+    content = pack(labeled(["a", word] * 5).encode(encoding))
+    with pytest.raises(ConfigError, match=rf"{fault}: .* set problem\.encoding"):
+        load(content)
+    record = load(content, encoding=encoding).preprocessing
+    assert record["class_names"].tolist() == ["a", word]
+
+
+@pytest.mark.parametrize(
+    ("content", "encoding", "message"),
+    [
+        (CSV, "ansi-1252", 'unknown encoding "ansi-1252"'),
+        (CSV, "base64", "unknown encoding"),
+        (CSV, "", "unknown encoding"),
+        (CSV, "ascii", "is not ASCII at line 18"),
+        (CSV.encode("utf-16-le"), "utf-16", "is not UTF-16 at line 1"),
+        (CSV.encode() + b"\xc3", "utf-8", "is not UTF-8 at line 26"),
+        ("0 1:1\n1 1:2\n".encode("utf-16"), "utf-16", "is not a CSV file"),
+    ],
+    ids=range(7),
+)
+def test_a_wrong_encoding_is_rejected(load, content, encoding, message):
+    with pytest.raises(ConfigError, match=rf"{message}.*problem\.encoding"):
+        load(content, encoding=encoding)
 
 
 def test_a_matrix_is_a_table_without_a_header(load):
@@ -207,7 +224,7 @@ def test_a_sorted_file_is_split_at_random(load):
 
 
 def test_columns_are_selected_and_text_is_one_hot_encoded(load):
-    rows = "".join(f"u{k},{k % 2},{'rgb'[k % 3]},{k}\n" for k in range(30))
+    rows = "".join(f"u{k},{k % 2},{'rgb'[k % 3]},{k + 6}\n" for k in range(30))
     dataset = load("id,y,color,n\n" + rows, label="y", drop=("id",), scaling="none")
     names = dataset.preprocessing["feature_names"].tolist()
     assert names == ["color=b", "color=g", "color=r", "n"]
@@ -219,7 +236,7 @@ def test_columns_are_selected_and_text_is_one_hot_encoded(load):
 @pytest.mark.parametrize(
     ("labels", "task", "classes"),
     [
-        (["001", "01", "1", "NA"], "auto", ["001", "01", "1", "NA"]),
+        (["001", "01", "1", "NA"], "auto", ["001", "01", "1"]),
         (["10", "9.0", "-1", "9"], "auto", ["-1", "9", "10"]),
         (["a", "A", "b\xa0c", "b c"], "auto", ["A", "a", "b c"]),
         (["yes", "None"], "auto", ["None", "yes"]),

@@ -156,10 +156,6 @@ def test_the_rows_are_named_and_the_trials_get_new_ids(read):
     assert (dataset.reading.revision, read(SAMPLES).reading.revision) == (3, 0)
 
 
-def test_rows_that_were_never_samples_change_no_id(read):
-    assert read([*SAMPLES, SOURCE]).reading.revision == 0
-
-
 def test_a_caption_leaves_row_numbers_and_dates_recognizable(large_file, read):
     rows = [[k + 1, *row[1:]] for k, row in enumerate(SAMPLES)]
     assert_same_samples(read([*rows, summarize("Total", sum)]), read(rows))

@@ -318,7 +318,7 @@ def test_a_spreadsheet_export_gives_the_same_rows(tmp_path):
         {k: str(v).replace(".", ",") if type(v) is float else v for k, v in r.items()}
         for r in rows
     ]
-    for separator, encoding in ((";", "utf-8-sig"), ("\t", "utf-16")):
+    for separator, encoding in ((";", "utf-8-sig"), ("\t", "utf-8")):
         text = write(path, *local, delimiter=separator).read_text()
         path.write_text(text + separator * 12 + "\n", encoding, newline="\r\n")
         assert read_efficiency_file(path) == expected
