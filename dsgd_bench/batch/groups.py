@@ -118,7 +118,7 @@ class TrialGroup:
     batch : SlurmSpec or LocalSpec
         The batch system settings in the machine file.
     cores_per_rank : int
-        Number of cores per rank.
+        Number of cores per rank; see `slurm.script.assign_cores`.
     may_add_memory : bool
         Whether the job may request memory that the machine file does not ask for.
     result_bytes : float or None
@@ -134,7 +134,7 @@ class TrialGroup:
     trials: tuple[Trial, ...]
     seconds: float | None
     batch: SlurmSpec | LocalSpec
-    cores_per_rank: int
+    cores_per_rank: int = 1
     may_add_memory: bool = True
     result_bytes: float | None = None
     checkpoint_bytes: float = 0.0

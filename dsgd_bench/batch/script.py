@@ -91,10 +91,13 @@ def confirms_leads(folder: Path) -> bool:
     return any(" --confirm" in match[0] for match in _RUN_COMMAND.finditer(script))
 
 
-def replace_command(script: str, words: Sequence[str]) -> str:
+def replace_command(
+    script: str, words: Sequence[str], exports: Mapping[str, str]
+) -> str:
     """Return a job script that passes `words` to dsgd-bench instead of running trials.
 
-    The rendered text is edited, because sites keep their own copies of the templates.
+    The command gets the further environment variables `exports`. The rendered text is
+    edited, because sites keep their own copies of the templates.
 
     Raises
     ------
@@ -102,7 +105,8 @@ def replace_command(script: str, words: Sequence[str]) -> str:
         If the script does not run dsgd-bench, or a word cannot be written into it.
     """
     arguments = " ".join(map(shell_quote, words))
-    text, count = _RUN_COMMAND.subn(lambda match: f"{match[1]} {arguments}", script)
+    lines = "".join(f"export {k}={shell_quote(v)}\n" for k, v in exports.items())
+    text, count = _RUN_COMMAND.subn(lambda x: f"{lines}{x[1]} {arguments}", script)
     if not count:
         raise ConfigError(
             "the template has no line with `dsgd_bench run`, so it cannot run another "

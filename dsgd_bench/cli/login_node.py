@@ -10,6 +10,7 @@ from msgspec import structs
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.batch.groups import Submission, TrialGroup
+from dsgd_bench.batch.slurm.script import assign_cores, save_user_variables
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 from dsgd_bench.io.phrases import format_roughly
@@ -71,8 +72,7 @@ def _size_job(submission: Submission, *, tunes: bool) -> TrialGroup:
         trial = structs.replace(
             trial, ranks=batch.ranks_per_node, ranks_per_worker=1, nodes=1
         )
-    cores = batch.cores_per_rank or machine.threads_per_rank
-    return TrialGroup((trial,), None, batch, cores)
+    return assign_cores(submission, TrialGroup((trial,), None, batch))
 
 
 def _write_script(
@@ -86,7 +86,9 @@ def _write_script(
     text = SYSTEMS[group.batch.system].render(submission, group, path.parent)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(path, script.replace_command(text, words))
+        files.write_text(
+            path, script.replace_command(text, words, save_user_variables())
+        )
     except OSError as error:
         raise unwritable_error(path.parent, error) from None
     return path

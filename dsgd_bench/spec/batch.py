@@ -105,7 +105,9 @@ class SlurmSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True
     ranks_per_node : int
         Maximum number of ranks per node. A job requests as few nodes as this allows.
     cores_per_rank : int or None
-        Cores per rank, by default `threads_per_rank`. Add one for a progress thread.
+        Cores per rank. By default, `ranks_per_node` ranks share the cores of an
+        exclusive node. On a shared node, or if ``sinfo`` does not give the cores, a
+        rank gets `threads_per_rank` cores, or four with a GPU.
         With SMT, a rank uses one hardware thread of each core, unless `options` or the
         launcher has ``--threads-per-core`` or ``--hint``.
     gpus_per_node : int

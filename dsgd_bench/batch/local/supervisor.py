@@ -29,6 +29,9 @@ REQUEUED_OUTCOMES = STOPPED, TIMEOUT = "stopped", "timeout"
 OUTCOMES = (COMPLETED, FAILED, CANCELLED, *REQUEUED_OUTCOMES)
 """Possible outcomes of a job script; after `REQUEUED_OUTCOMES`, the job is requeued."""
 
+EXIT_TARGET_MISSED = 4
+"""Exit status of a script whose trials have finished, some without their target."""
+
 EXIT_STOPPED = 75
 """Exit status of a script whose trials were stopped and can be resumed."""
 
@@ -112,7 +115,7 @@ class JobSupervisor:
         signal.alarm(0)
         self._signal(signal.SIGKILL)  # clean up any processes that it left running
         self._process, self._running = None, False
-        if status == 0:
+        if status in (0, EXIT_TARGET_MISSED):
             return COMPLETED
         return self._outcome or (STOPPED if status == EXIT_STOPPED else FAILED)
 

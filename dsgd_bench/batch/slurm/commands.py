@@ -47,6 +47,9 @@ JOB_PREFIXES = (
 KEPT_PREFIXES = ("SLURM_CONF", CLUSTERS_VARIABLE, "SLURM_JWT", "SLURM_SACK")
 """Prefixes of variables that the commands need to reach the Slurm controller."""
 
+SAVED_PREFIX = "SUBMITTED_"
+"""Prefix under which a job that submits others has the user's ``SLURM_`` variables."""
+
 
 class NoResponseError(LaunchError):
     """A command was started, but its result is unknown."""
@@ -147,10 +150,12 @@ def sanitized_environment(
     """Return this process's environment without variables that affect Slurm commands.
 
     A job submitted from inside another would otherwise inherit its nodes and end time.
+    The user's own ``SLURM_`` variables are restored there from `SAVED_PREFIX`.
     """
     removed = (
         *FILTER_PREFIXES,
         *JOB_PREFIXES,
+        f"{SAVED_PREFIX}SLURM_",
         *(("SLURM_",) if os.environ.get("SLURM_JOB_ID") else ()),
     )
     variables = {
@@ -159,6 +164,9 @@ def sanitized_environment(
         if name not in hidden
         and (name.startswith(KEPT_PREFIXES) or not name.startswith(removed))
     }
+    for name, value in os.environ.items():
+        if name.startswith(f"{SAVED_PREFIX}SLURM_"):
+            variables[name.removeprefix(SAVED_PREFIX)] = value
     if cluster is not None:
         variables.pop(CLUSTERS_VARIABLE, None)
         variables |= {CLUSTERS_VARIABLE: cluster} if cluster else {}

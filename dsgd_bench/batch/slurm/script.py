@@ -1,13 +1,16 @@
 """Rendering of Slurm job scripts: ``#SBATCH`` lines and the commands to run trials."""
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
 from dsgd_bench.batch import script
 from dsgd_bench.batch.groups import Submission, TrialGroup
-from dsgd_bench.batch.slurm import gpus, memory, options, partitions
+from dsgd_bench.batch.slurm import commands, gpus, memory, options, partitions
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.host.provenance import SECRET_NAME
 from dsgd_bench.spec.batch import SlurmSpec
+from dsgd_bench.spec.network import AVERAGING_CORES
 
 PASSED_KEYS = (
     "account",
@@ -53,6 +56,40 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
     options.check_script(text, template.name, group.jobs)
     # The first job has waited, and Slurm rejects a dependency that it has forgotten.
     return options.remove_dependencies(text) if submission.is_chained else text
+
+
+def assign_cores(submission: Submission, group: TrialGroup) -> TrialGroup:
+    """Return a job with its cores per rank, which the machine file may leave open.
+
+    The ranks of a partly filled node get no more, so that all sizes are comparable.
+    """
+    spec, threads = group.batch, submission.machine.threads_per_rank
+    if spec.cores_per_rank or not isinstance(spec, SlurmSpec):
+        return replace(group, cores_per_rank=spec.cores_per_rank or threads)
+    variables = _template_variables(submission, group, submission.folder)
+    text = script.render_template(Path(spec.template), variables)
+    share = partitions.SlurmCluster().divide_cpus(text, spec.ranks_per_node)
+    uses_gpus = any(trial.compute.device == "cuda" for trial in group.trials)
+    cores = AVERAGING_CORES if uses_gpus else 1
+    if share is not None:
+        cores = share if spec.exclusive else min(cores, share)
+    return replace(group, cores_per_rank=max(cores, threads))
+
+
+def save_user_variables() -> dict[str, str]:
+    """Return the exports with which a job passes on the user's ``SLURM_`` variables.
+
+    Inside a job, these cannot be told from the variables that Slurm has set.
+    """
+    saved = {}
+    for name, value in commands.sanitized_environment().items():
+        is_lost = name.startswith("SLURM_") and not name.startswith(
+            commands.KEPT_PREFIXES
+        )
+        is_plain = name.isidentifier() and value.isprintable()
+        if is_lost and is_plain and not SECRET_NAME.search(name):
+            saved[f"{commands.SAVED_PREFIX}{name}"] = value
+    return saved
 
 
 def _template_variables(

@@ -394,6 +394,7 @@ def run_trial(
             on_evaluation_progress=evaluating,
             demand=job.demand,
             extend_watchdog=watchdog.extend,
+            allow_setup=watchdog.allow_setup,
         )
         _run_and_mark(run, fabric, folder)
         fabric.barrier()

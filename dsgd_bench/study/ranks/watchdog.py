@@ -12,8 +12,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
@@ -29,6 +29,10 @@ LAST_RESORT_SECONDS = 5.0
 MIN_STARTUP_SECONDS = 10.0
 """Minimum timeout for MPI initialization and finalization, which are slow on
 oversubscribed machines however short a step is."""
+
+SETUP_FACTOR = 30
+"""Factor on the timeout while a trial loads its data, and builds or compiles its model.
+"""
 
 MONITOR_MARGIN_SECONDS = 10.0
 """Added to the `HeartbeatMonitor` timeout, so that a rank's watchdog fires first."""
@@ -102,6 +106,7 @@ class Watchdog:
         self.heartbeat_file, self.last_resort = heartbeat_file, True
         self._seconds, self._name = seconds, name
         self._progress, self._abort = progress, abort
+        self._factor = 1
         self._folder = Path.cwd()  # a workload may change it while it runs
         self._exited = threading.Event()
         self._thread = threading.Thread(target=self._watch, daemon=True)
@@ -123,6 +128,16 @@ class Watchdog:
         self._seconds += seconds
         self._send_heartbeat()
 
+    @contextmanager
+    def allow_setup(self) -> Iterator[None]:
+        """Multiply the timeout by `SETUP_FACTOR` during the block."""
+        self._factor = SETUP_FACTOR
+        self._send_heartbeat()
+        try:
+            yield
+        finally:
+            self._factor = 1
+
     def __enter__(self) -> Self:
         self._send_heartbeat()
         self._thread.start()
@@ -136,7 +151,7 @@ class Watchdog:
     def _send_heartbeat(self) -> None:
         if self.last_resort:  # a C timer, which fires even if no Python thread can run
             faulthandler.dump_traceback_later(
-                self._seconds + LAST_RESORT_SECONDS, exit=True
+                self._factor * self._seconds + LAST_RESORT_SECONDS, exit=True
             )
         else:
             faulthandler.cancel_dump_traceback_later()
@@ -148,16 +163,16 @@ class Watchdog:
         stall_timer = StallTimer()
         while not self._exited.wait(min(POLL_SECONDS, self._seconds / 4)):
             self._send_heartbeat()
-            value = self._name, self._progress()
-            if stall_timer(value) >= self._seconds:
-                self._handle_timeout()
+            timeout = self._factor * self._seconds
+            if stall_timer((self._name, timeout, self._progress())) >= timeout:
+                self._handle_timeout(timeout)
                 return
 
-    def _handle_timeout(self) -> None:
+    def _handle_timeout(self, timeout: float) -> None:
         faulthandler.dump_traceback_later(
             STACK_DUMP_SECONDS + LAST_RESORT_SECONDS, exit=True
         )
-        message = f"{self._name} has made no progress for {self._seconds:g} s"
+        message = f"{self._name} has made no progress for {timeout:g} s"
         printing.print_stderr(f"watchdog: {message}; stack traces of its threads:")
         faulthandler.dump_traceback(file=sys.stderr, all_threads=True)
         time.sleep(STACK_DUMP_SECONDS)

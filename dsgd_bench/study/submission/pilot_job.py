@@ -19,6 +19,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench.batch import records, registry, script, states
 from dsgd_bench.batch.groups import JOBS_FOLDER, PilotWork, Submission, TrialGroup
+from dsgd_bench.batch.slurm.script import assign_cores
 from dsgd_bench.config import inputs, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -76,14 +77,14 @@ def build_group(
     batch = submission.batch
     if batch.array > 1:
         batch = structs.replace(batch, array=1)
-    cores = batch.cores_per_rank or submission.machine.threads_per_rank
 
     tables_only = structs.replace(request.study, trials=(), excluded=())
     stored = structs.replace(request, study=tables_only)
     # Unlike msgspec, the module json keeps a setting of infinity.
     text = json.dumps(msgspec.to_builtins(stored, enc_hook=str, str_keys=True))
     work = PilotWork(study.trials, request.options, text)
-    return TrialGroup((sized,), due.seconds, batch, cores, result_bytes=0, pilot=work)
+    group = TrialGroup((sized,), due.seconds, batch, result_bytes=0, pilot=work)
+    return assign_cores(submission, group)
 
 
 def format_command(submission: Submission, work: PilotWork, folder: Path) -> list[str]:

@@ -18,7 +18,7 @@ from tests.integration.cli.command_line import launched_by, wait_until
 from tests.support.processes import process_table
 from tests.support.studies.failing_algorithms import inject, list_faults
 
-MACHINE = "watchdog = 8.0\n"  # also the time limit for building the problem
+MACHINE = "watchdog = 8.0\n"
 DEADLINE_SECONDS = 240.0
 """Timeout in seconds: far above the watchdog timeout and its margins on a busy machine,
 but less than twice the default watchdog timeout.

@@ -9,7 +9,6 @@ import pytest
 
 from dsgd_bench.study.ranks import launch
 from tests.integration.slurm.virtual_cluster import (
-    COMPLETED_EXIT_CODES,
     FAMILY,
     ROOT,
     Slurm,
@@ -116,7 +115,7 @@ def test_documented_commands_lead_from_login_node_to_report(slurm):
 
     second = parse_job_id(user.type("dsgd-bench submit"))
     ended = slurm.wait(second, seconds=200)
-    assert ended["ExitCode"] in COMPLETED_EXIT_CODES, slurm.report(second)()
+    assert ended["JobState"] == "COMPLETED", slurm.report(second)()
     ran = re.findall(": (?:finished|missed the target)", slurm.output(second))
     assert len(ran) == 7 - finished
     assert len([*results.glob("*/READY")]) == 7

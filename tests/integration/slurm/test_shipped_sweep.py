@@ -9,7 +9,6 @@ import pytest
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.test_submit import LAUNCHER, machine
 from tests.integration.slurm.virtual_cluster import (
-    COMPLETED_EXIT_CODES,
     JOB_SECONDS,
     ROOT,
     wait_until,
@@ -45,7 +44,7 @@ def requeue_when_trapped(slurm, job, trap):
     slurm.wait(job, "PENDING")
     trap.unlink()
     slurm.start_now(job)
-    assert slurm.wait(job)["ExitCode"] in COMPLETED_EXIT_CODES, slurm.printed()
+    assert slurm.wait(job)["JobState"] == "COMPLETED", slurm.printed()
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import ERROR, READY
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.virtual_cluster import (
-    COMPLETED_EXIT_CODES,
     FAMILY,
     JOB_SECONDS,
     LAUNCHERS,
@@ -85,7 +84,7 @@ def test_submitted_smoke_study_finishes(slurm, name):
     path = machine(slurm, LAUNCHERS[name], time="15")
     (job,) = submit(slurm, study, path, *arguments)
     ended = slurm.wait(job, seconds=600)
-    assert ended["ExitCode"] in COMPLETED_EXIT_CODES, slurm.report(job)()
+    assert ended["JobState"] == "COMPLETED", slurm.report(job)()
     finished = folders(slurm, study, *changes)
     assert len(finished) == (7 if changes else 14)
     assert all((folder / READY).exists() for folder in finished)

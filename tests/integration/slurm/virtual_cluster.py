@@ -30,9 +30,6 @@ LAUNCHERS = {
 ENDED = {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "DEADLINE"}
 """Terminal job states."""
 
-COMPLETED_EXIT_CODES = {"0:0", "4:0"}
-"""Exit codes of a completed study; 4 is a missed target, possible on busy cores."""
-
 TEST_SECONDS = 600  # many times what a test takes on two busy cores
 JOB_SECONDS = 360
 COMMAND_SECONDS = 60  # Slurm commands take milliseconds, dsgd-bench a second

@@ -71,11 +71,11 @@ def test_the_job_comes_from_the_template_and_holds_its_runs(
 
 def test_a_sites_own_template_gets_the_command():
     script = "# dsgd-bench run\nexec dsgd-bench run a \\\n  --ranks 2\necho done\n"
-    assert replace_command(script, ["submit", "$x"]) == (
+    assert replace_command(script, ["submit", "$x"], {}) == (
         "# dsgd-bench run\nexec dsgd-bench submit '$x'\necho done\n"
     )
     with pytest.raises(ConfigError, match="in a job of your own"):
-        replace_command("./wrapper\n", ["submit"])
+        replace_command("./wrapper\n", ["submit"], {})
 
 
 def test_submitted_jobs_do_not_inherit_the_end_of_the_submitting_job(monkeypatch):

@@ -127,6 +127,15 @@ def test_no_ok_line_while_another_process_runs_trials(tmp_path, capsys):
     assert "DSGD_BENCH_RESULT" not in out
 
 
+def test_a_job_that_is_stopped_prints_no_result_line(tmp_path, capsys):
+    folder = save_earlier_run(tmp_path / "toy", Machine(), repeats=3)  # of four
+    outcome = make_outcome(folder, Machine(), (0, 1, 2))
+    outcome.stopped = [make_trial(3)]
+    code, out = report_outcome(capsys, folder, outcome)
+    assert code == exit_codes.STOPPED
+    assert "DSGD_BENCH_RESULT" not in out
+
+
 def test_last_line_is_fail_if_the_report_cannot_be_written(tmp_path, capsys):
     folder = save_earlier_run(tmp_path / "toy", Machine())
     (folder / "summary.csv").mkdir()

@@ -8,6 +8,7 @@ import pytest
 
 from dsgd_bench.batch.base import JobRequest
 from dsgd_bench.batch.registry import SYSTEMS
+from dsgd_bench.batch.slurm.options import find_value
 from tests.support.processes.fake_slurm import MACHINE, install_fake_slurm
 
 SCONTROL = """#!/bin/sh
@@ -128,3 +129,56 @@ def test_a_dry_run_rejects_a_misspelled_partition(slurm, capsys, keys, status):
     Path("machine.toml").write_text(MACHINE + keys)
     assert slurm.submit("--dry-run") == status
     assert ("no partition smal " in capsys.readouterr().err) == bool(status)
+
+
+def submit_for_cores(slurm, nodes, keys, *options, limit=""):
+    """Return the cores per rank of the jobs, each of whose nodes holds two ranks."""
+    scontrol = SCONTROL.format(plugins="(null)").replace("=YES", f"=YES {limit}")
+    install_command(slurm, "scontrol", scontrol)
+    rows = "".join(f"echo small {size}\n" for size in nodes)
+    install_command(slurm, "sinfo", f"#!/bin/sh\n{rows}echo large 4 1000 1 4")
+    threads = "threads_per_rank = 3\n" if keys == "threads" else ""
+    Path("machine.toml").write_text(threads + MACHINE + ("" if threads else keys))
+    assert slurm.submit(*options) == 0
+    scripts = [(folder / "job.sh").read_text() for folder in slurm.records()]
+    return {int(find_value(script, "--cpus-per-task")) for script in scripts}
+
+
+PLAIN_NODE, SMT_NODE = "64 1000 2 32", "128 1000 2 32"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "keys", "device", "cores"),
+    [
+        ([PLAIN_NODE], "", "cpu", 32),
+        ([PLAIN_NODE, "7 1000 1 7"], "", "cpu", 3),
+        ([SMT_NODE], "", "cpu", 32),
+        ([SMT_NODE], 'options = ["--hint=nomultithread"]', "cpu", 32),
+        ([SMT_NODE], 'options = ["--threads-per-core=2"]', "cpu", 64),
+        ([PLAIN_NODE], "cores_per_rank = 1", "cuda", 1),
+        ([PLAIN_NODE], "threads", "cpu", 32),
+        ([PLAIN_NODE], 'options = ["--mem-per-cpu=100"]', "cpu", 5),
+        ([PLAIN_NODE], "exclusive = false", "cpu", 1),
+        ([PLAIN_NODE], "exclusive = false", "cuda", 4),
+        (["4 1000 1 4"], "exclusive = false", "cuda", 2),
+        ([], "threads", "cpu", 3),
+        ([], "", "cuda", 4),
+    ],
+)
+def test_the_ranks_share_an_exclusive_nodes_cores(slurm, nodes, keys, device, cores):
+    options = "--set=study.ranks=1,4", f"--set=compute.device={device}"
+    assert submit_for_cores(slurm, nodes, keys, *options) == {cores}
+
+
+def test_the_ranks_share_only_the_cpus_that_the_partition_allows(slurm):
+    assert submit_for_cores(slurm, [SMT_NODE], "", limit="MaxCPUsPerNode=40") == {10}
+
+
+def test_a_site_that_reserves_cores_gets_a_smaller_request(slurm, capsys):
+    slurm.set_sbatch_script(
+        'if grep -q cpus-per-task=32 "${@: -1}"; then\n'
+        "echo 'Requested node configuration is not available' >&2; exit 1; fi\n"
+        "queued; echo $job"
+    )
+    assert submit_for_cores(slurm, [PLAIN_NODE], "") == {16}
+    assert "gets 16 cores per rank\n" in capsys.readouterr().err

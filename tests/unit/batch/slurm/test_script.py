@@ -310,9 +310,9 @@ def test_array_task_requeues_only_itself(
 
 
 @pytest.mark.parametrize("status", [0, 1, 2, 3, 4])
-def test_script_exits_with_the_status_of_the_run(run_job_script, slurm_control, status):
+def test_the_job_fails_only_if_the_run_does(run_job_script, slurm_control, status):
     (slurm_control / "status").write_text(str(status))
-    assert run_job_script().wait(30) == status
+    assert run_job_script().wait(30) == (0 if status == 4 else status)
     assert not (slurm_control / "control").exists()  # not requeued
 
 

@@ -1,12 +1,14 @@
 """Hang detection, both inside a rank and in the process that launched it."""
 
 import os
+import queue
 import signal
 import subprocess
 import sys
 import textwrap
 import time
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -186,3 +188,18 @@ def test_watchdog_touches_the_heartbeat_file(tmp_path):
         ):
             time.sleep(0.02)
     assert Path(heartbeat_file).stat().st_mtime_ns > first > 10**9
+
+
+def test_the_set_up_has_a_longer_timeout_which_still_ends_a_hang(monkeypatch):
+    monkeypatch.setattr(watchdog, "STACK_DUMP_SECONDS", 0.0)
+    monkeypatch.setattr(watchdog, "faulthandler", mock.Mock())
+    messages = queue.Queue()
+    dog = watchdog.Watchdog(0.02, lambda: 0, messages.put, "rank 0")
+    with dog.allow_setup(), dog:
+        assert "no progress for 0.6 s" in messages.get(timeout=60)
+
+    dog = watchdog.Watchdog(0.02, lambda: 0, messages.put, "rank 0")
+    with dog.allow_setup():
+        pass
+    with dog:
+        assert "no progress for 0.02 s" in messages.get(timeout=60)

@@ -1,4 +1,4 @@
-"""`submit` warns of idle GPUs and of too few cores before it queues a job."""
+"""`submit` warns of idle GPUs before it queues a job."""
 
 import pytest
 
@@ -8,35 +8,24 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.study.submission import submit
 
-CORES, RANKS = "slurm.cores_per_rank = 4", "slurm.ranks_per_node = 4"
+RANKS = "slurm.ranks_per_node = 4"
 
 
 @pytest.mark.parametrize(
-    ("node", "ranks", "kind", "remedies"),
-    [
-        ((4, 4, None), 8, "adpsgd", [CORES]),
-        ((4, 4, 4), 8, "adpsgd", []),
-        ((4, 4, None), 4, "adpsgd", []),
-        ((4, 4, None), 8, "allreduce", []),
-        ((4, 2, 2), 4, "adpsgd", [RANKS, CORES]),
-        ((4, 8, 4), 4, "allreduce", []),
-        ((0, 4, None), 8, "adpsgd", []),
-    ],
+    ("gpus", "per_node", "remedies"),
+    [(4, 4, []), (4, 2, [RANKS]), (4, 8, []), (0, 4, [])],
 )
 def test_submit_names_the_setting_that_wastes_gpus(
-    node, ranks, kind, remedies, tmp_path, monkeypatch
+    gpus, per_node, remedies, tmp_path, monkeypatch
 ):
-    gpus, per_node, cores = node
     monkeypatch.setattr(cuda_environment, "has_cupy", lambda: True)
     path = tmp_path / "machine.toml"
     path.write_text(
         "[slurm]\ntemplate = 'mpich.sbatch.j2'\ntime = '59'\n"
         f"gpus_per_node = {gpus}\nranks_per_node = {per_node}\n"
-        + f"cores_per_rank = {cores}"
-        * bool(cores)
     )
     machine = read_machine(path)
-    changes = f"study.ranks={ranks}", f"algorithm.kind={kind}", "slowdown.kind=none"
+    changes = "study.ranks=8", "algorithm.kind=adpsgd", "slowdown.kind=none"
     study = read_study("standard", ["benchmark.size=small", *changes])
     study = benchmark_targets.for_machine(study, machine)
     submission = Submission(study, (), machine, path, tmp_path)

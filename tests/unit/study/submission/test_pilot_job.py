@@ -1,11 +1,13 @@
 """A pilot's job runs what was submitted, and keeps the place of its command."""
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
 
 from dsgd_bench.batch.slurm.options import find_value, remove_dependencies
+from dsgd_bench.batch.slurm.partitions import SlurmCluster
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
 from dsgd_bench.plugins import loader
@@ -216,3 +218,33 @@ def test_a_job_that_may_not_submit_names_the_login_node(
     slurm.set_sbatch_script("queued; echo $job")
     assert slurm.submit() == 0
     assert [len(record.trials) for record in slurm.records().values()] == [0, 2]
+
+
+def test_the_chain_keeps_the_users_slurm_variables_but_no_secret(slurm, monkeypatch):
+    monkeypatch.setenv("SLURM_MPI_TYPE", "pmix v4")
+    for name in ("SLURM_JWT", "SLURM_SITE_TOKEN"):
+        monkeypatch.setenv(name, "hunter2")
+    assert slurm.submit() == 0
+    for has_ranks in (False, True):
+        folder = list_jobs(slurm)[-1]
+        script = (folder / "job.sh").read_text()
+        (slurm.folder / "queue").write_text("")
+        with pytest.MonkeyPatch.context() as job:
+            job.setenv("SLURM_JOB_ID", "7")
+            job.setenv("SLURM_NTASKS", "2")
+            for line in re.findall(r"^export (\w+_SLURM_.*)", script, re.MULTILINE):
+                job.setenv(*shlex.split(line)[0].split("="))
+            assert run_pilot_job(folder, has_ranks=has_ranks) == 0
+        passed = slurm.environment_of("sbatch")
+        names = {name for name in passed if "SLURM_" in name}
+        assert names == {"SLURM_MPI_TYPE", "SLURM_JWT"}
+        assert passed["SLURM_MPI_TYPE"] == "pmix v4"
+    stored = [path for path in slurm.results.rglob("*") if path.is_file()]
+    assert not any(b"hunter2" in path.read_bytes() for path in stored)
+
+
+def test_the_pilots_ranks_share_the_cores_of_their_node(slurm, monkeypatch):
+    monkeypatch.setattr(SlurmCluster, "divide_cpus", lambda *_: 24)
+    assert slurm.submit() == 0
+    (folder,) = list_jobs(slurm)
+    assert find_value((folder / "job.sh").read_text(), "--cpus-per-task") == "24"
