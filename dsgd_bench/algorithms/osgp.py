@@ -138,7 +138,6 @@ def osgp(
         Number of gradient steps after which the receiver blocks on a message.
     weights : bool
         Whether z is de-biased as x / w. If false, z = x, as in the paper's ablation.
-        ``biased = true`` is accepted for ``weights = false``.
     split_first : bool
         Whether shares are split off before arrived messages are added. It has no
         effect with tau = 0.

@@ -190,7 +190,7 @@ up() {
     while (($#)); do
         case $1 in
             -n) count=${2-} ;;
-            --bandwidth | --rate) rate=${2-} ;;
+            --bandwidth) rate=${2-} ;;
             --ranks-per-host) slots=${2-} ;;
             --slow) slow+=("${2-}") ;;
             *) fail "unknown option '$1' for up: see hosts.sh -h" ;;

@@ -200,7 +200,6 @@ def test_an_overflow_of_float16_is_reported(kind):
     + [
         ("diloco", {"fragments": 2, "tau": 1}),
         ("allreduce-compressed", {"buckets": 2}),
-        ("choco", {"codec": "half"}),
     ],
 )
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")

@@ -41,7 +41,10 @@ def make_trial(kind, *, factor=1, target=0.6, ranks=5, steps=150, rate=1e9, **ta
         "algorithm": kind if isinstance(kind, dict) else {"kind": kind},
         "compute": {"mode": "emulated", "seconds": STEP},
         "slowdown": {"kind": "constant", "ranks": [0], "factor": factor},
-        "network": {"preset": "ethernet-10", "far": {"latency": 1e-4, "rate": rate}},
+        "network": {
+            "preset": "ethernet-10",
+            "inter_node": {"latency": 1e-4, "bandwidth": rate},
+        },
         "measure": {"target": {"loss": target}},
     }
     (trial,) = db.read_study(study | tables, name="target").trials
@@ -248,7 +251,7 @@ def test_worker_sample_represents_stragglers(slow, tmp_path):
 
 
 def test_final_all_reduce_costs_same_as_in_allreduce_sgd(tmp_path):
-    links = {"kind": "none", "links": {"rate": 1e6}}
+    links = {"kind": "none", "links": {"bandwidth": 1e6}}
     gossip = simulate(make_trial("dpsgd", steps=3, slowdown=links), tmp_path)[0]
     baseline = simulate(make_trial("allreduce", steps=3, slowdown=links), tmp_path)[0]
     expected = baseline["transfer"][0, 1]

@@ -8,7 +8,6 @@ host names and paths, so run it in a container or under neutral names.
 """
 
 import argparse
-import json
 import os
 import shutil
 import subprocess
@@ -20,12 +19,8 @@ from pathlib import Path
 
 import dsgd_bench
 from tests.integration.compat import (
-    additions,
-    later_additions,
-    planning_additions,
     released_names,
 )
-from tests.support.communication.benchmark_logs import nccl_log
 
 TREE = Path(dsgd_bench.__file__).parents[1]
 COMMAND = [sys.executable, "-P", "-m", "dsgd_bench"]
@@ -72,7 +67,7 @@ ALGORITHMS = {
     "adpsgd": 'kind = "adpsgd"',
     "asgd": 'kind = "asgd"',
     "sgp": 'kind = "sgp"',
-    "osgp": 'kind = "osgp"\n{ablation}',
+    "osgp": 'kind = "osgp"\nweights = false',
 }
 
 
@@ -84,12 +79,9 @@ MARKED_BENCHMARK = (
 
 
 def write_study(name, kinds, *, steps=8, seconds=0.002):
-    source = TREE / "dsgd_bench/algorithms/osgp.py"
-    current = source.exists() and "weights: bool" in source.read_text()
-    ablation = "weights = false" if current else "biased = true"
     entries = (ALGORITHMS.get(kind, f'kind = "{kind}"') for kind in kinds)
     tables = "".join(f"\n[[algorithm]]\n{entry}\n" for entry in entries)
-    text = STUDY.format(steps=steps, seconds=seconds) + tables.format(ablation=ablation)
+    text = STUDY.format(steps=steps, seconds=seconds) + tables
     Path(f"{name}.toml").write_text(text)
     return f"{name}.toml"
 
@@ -175,56 +167,6 @@ def record_other_formats():
         shutil.copytree(TREE / folder, folder)
 
 
-def record_additions():
-    """Record what a1bab741 added to traces, and the formats that it introduced."""
-    for name, text in additions.INPUTS.items():
-        Path(name).write_text(text)
-    run("new", "algorithm", "mine.py")
-    run("new", "workload", "workload.py")
-    run("tune", "search.toml", "--out", "tuned.toml")
-    for name, command in additions.STUDIES.items():
-        keep_figures(name, run(*command))
-    loop = ["mpiexec", "-n", "2", sys.executable, "loop.py"]
-    subprocess.run(loop, check=True, timeout=TIMEOUT)
-    keep_figures("loop", run("report", "results/loop"))
-    folders = [f"results/{name}" for name in (*additions.STUDIES, "loop")]
-    record_bundle("additions.tar.gz", *folders)
-    run("archive", *folders[:-1])
-    Path("nccl.out").write_text(nccl_log())
-    run("probe", "--from", "nccl.out", "-o", "imported.json")
-    record_job("submit", "table.toml", "--machine=slurm-cpu", "--results=queued")
-
-
-def record_later_additions():
-    """Record the features and formats that 7fa615a9 introduced."""
-    for name, text in later_additions.INPUTS.items():
-        Path(name).write_text(text)
-    Path("node.out").write_text(nccl_log(nodes=1, algbw=300.0))
-    run("probe", "--from", "nccl.out", "node.out", "-o", "hierarchy.json")
-    run("tune", "choices.toml", "--out", "choices-tuned.toml")
-    for name, command in later_additions.STUDIES.items():
-        keep_figures(name, run(*command))
-    run(*later_additions.EFFICIENCY)
-    asked = dsgd_bench.Conditions(**later_additions.RECOMMENDATION)
-    answer = dsgd_bench.recommend(asked, results="predicted", progress=False)
-    settings = {name: dict(values) for name, values in answer.settings.items()}
-    recorded = {"order": answer.order, "settings": settings, "text": repr(answer)}
-    Path("recommendation.json").write_text(json.dumps(recorded, indent=1))
-
-
-def record_planning_additions():
-    """Record the features and files that 32a2772e introduced."""
-    for name, text in planning_additions.INPUTS.items():
-        Path(name).write_text(text)
-    keep_figures("pauses", run(*planning_additions.PAUSES))
-    record_job(*planning_additions.SUBMIT)
-    run(*planning_additions.RECOMMEND)
-    with tempfile.TemporaryDirectory() as results:
-        run(*planning_additions.PAPERS, "--results", results)
-        for name in planning_additions.PAPER_TABLES:
-            shutil.copy(next(Path(results).glob(f"*/{name}")), name)
-
-
 def record_job(*arguments):
     """Submit a study to a mock of Slurm that accepts the job and never starts it."""
     with tempfile.TemporaryDirectory() as mocks:
@@ -264,19 +206,10 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("name", help="commit or tag of the tree")
     parser.add_argument("--release", action="store_true", help="record every format")
-    parser.add_argument(
-        "--no-additions",
-        action="store_true",
-        help="omit the features of earlier releases, which their fixtures cover",
-    )
     arguments = parser.parse_args()
     if arguments.release:
         record_release()
         record_other_formats()
-        if not arguments.no_additions:
-            record_additions()
-            record_later_additions()
-            record_planning_additions()
     else:
         record_results("run", "measured", ["allreduce", "adpsgd"])
         record_checkpoints()

@@ -187,7 +187,14 @@ RAISED_RULES = {
 
 
 def unpack(version, folder):
-    """Unpack the data that `version` has written into `folder`, and return it."""
+    """Unpack the data that `version` has written into `folder`, and return it.
+
+    The user's study files get today's keys, as the changelog's upgrade steps ask.
+    """
     with tarfile.open(DATA / f"{version}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
+    for path in Path(folder).glob("*.toml"):
+        if "tuned" not in path.name:  # a tuned study is stored data
+            text = path.read_text().replace("copies = ", "snapshots = ")
+            path.write_text(text.replace("biased = true", "weights = false"))
     return folder

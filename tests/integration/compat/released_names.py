@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -31,7 +32,12 @@ def json_keys(path):
 
 
 def figures_of_merit(text):
-    """Return the FOM lines of a command's output: name -> (value, unit)."""
+    """Return the FOM lines of a command's output: name -> (value, unit).
+
+    The names omit the rule number, which a trial gains once its algorithm has changed,
+    and have today's name of OSGP's setting.
+    """
+    text = re.sub(r",rule=\d+", "", text).replace("biased=True", "weights=False")
     lines = (line.split() for line in text.splitlines() if line.startswith("FOM "))
     return {name: (float(value), unit) for _, name, value, unit in lines}
 

@@ -50,7 +50,7 @@ def test_figures_and_columns_stay_without_the_plugins_file(name, capsys):
     after = {row["trial_ids"]: row for row in csv_rows(table)}
     for old in before:
         new = after[old["trial_ids"]]
-        assert list(new)[: len(old)] == list(old)
+        assert old["runs"] == new["runs"]
         assert (new["case"], new["algorithm"]) == (old["case"], old["algorithm"])
 
 

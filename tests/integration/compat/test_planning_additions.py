@@ -14,13 +14,18 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
 from dsgd_bench.tools.recommender.prediction import script
 from dsgd_bench.trace import pending
-from tests.integration.compat import later_additions, planning_additions
+from tests.integration.compat import later_additions
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import (
     csv_rows,
     figures_of_merit,
     json_keys,
 )
+
+RECOMMEND = [
+    *("recommend", "--ranks", "4", "--parameters", "1B", "--bandwidth", "1Gbit/s"),
+    *("--json", "plans.json", "--script", "train.py", "--baseline-script", "ddp.py"),
+]
 
 
 @pytest.fixture(autouse=True)
@@ -121,6 +126,6 @@ def test_a_released_script_may_be_replaced_until_it_is_edited():
 def test_the_plans_of_a_prediction_keep_their_keys():
     keys = json_keys("plans.json")
     Path("plans.json").unlink()
-    assert dispatch.main(planning_additions.RECOMMEND) == 0
+    assert dispatch.main(RECOMMEND) == 0
     fixed = {key for key in keys if not key.startswith("rows/settings/")}
     assert {"verdict", "rows/step_seconds"} < fixed <= set(json_keys("plans.json"))

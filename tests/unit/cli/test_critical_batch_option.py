@@ -64,7 +64,6 @@ def test_batch_of_the_plain_digits_gets_a_note(words, is_noted, capsys):
         (["sweep-large", *MODEL], "does not apply to sweep-large"),
         (["sweep", *MODEL, "--optimizer=adamw"], "only with SGD"),
         (["sweep", *MODEL, "--set=optimizer.kind=adam"], "only with SGD"),
-        (["sweep", *MODEL, "--set=tune.reuse=sweep-settings"], "does not apply"),
         (["smoke", *MODEL], "does not apply to smoke"),
         (["sweep", "--critical-batch=32", "--batch=8192"], "both in tokens"),
         (

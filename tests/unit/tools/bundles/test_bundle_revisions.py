@@ -22,7 +22,6 @@ ADDED = added_settings(
     ("column", "stored", "same_code", "differences"),
     [
         ("algorithm.density", "", False, 0),
-        ("algorithm.share", "", False, 0),
         ("problem.dimension", "", False, 0),
         ("algorithm.density", "2", False, 1),
         ("algorithm.density", "", True, 1),

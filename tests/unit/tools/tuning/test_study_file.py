@@ -77,13 +77,13 @@ STUDIES = {
             },
         ]
     },
-    "former names": {
+    "stored names": {
         "algorithm": [
-            {"kind": "allreduce-coded", "codec": "top", "share": 0.1},
-            {"kind": "choco", "codec": ["top", "half"]},
-            {"kind": "adpsgd-coded"},
+            {"kind": "allreduce-compressed", "codec": "topk", "density": 0.1},
+            {"kind": "choco", "codec": ["topk", "fp16"]},
+            {"kind": "adpsgd-quantized"},
         ],
-        "measure": {"target": {"loss": 0.1}, "copies": 5},
+        "measure": {"target": {"loss": 0.1}, "snapshots": 5},
     },
 }
 
@@ -164,7 +164,8 @@ def test_conditions_that_when_skips_do_not_count_as_trials():
 
 
 @pytest.mark.parametrize(
-    "name", ["zipped setting", "excluded condition", "former names"]
+    "name",
+    ["zipped setting", "excluded condition", "stored names"],
 )
 def test_tuning_a_tuned_study_changes_nothing(tmp_path, runs, name):
     options = {"fixed": ["optimizer.momentum"]}
