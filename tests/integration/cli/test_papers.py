@@ -12,7 +12,6 @@ from dsgd_bench.cli import dispatch
 from dsgd_bench.config import shipped
 from dsgd_bench.tools.papers import experiments
 from dsgd_bench.tools.tuning.study_tuning import TuningSetup
-from tests.integration.compat.planning_additions import PAPER_TABLES
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows
 
@@ -36,7 +35,7 @@ def test_quick_run_writes_its_files_and_is_not_repeated(command, capsys):
     assert list(points[0])[:8] == POINT_COLUMNS
     panels = {row["panel"] for row in points}
     assert panels == {panel.title for panel in read_catalog().papers["dasgd"].panels}
-    for name in PAPER_TABLES:
+    for name in "claims.csv", "training.csv":
         released = csv_rows(unpack("32a2772e", Path("released")) / name)
         header = (folder / name).read_text().splitlines()[0].split(",")
         assert released[0].keys() <= set(header)

@@ -44,8 +44,7 @@ def test_presets_and_keys_are_swept(tmp_path):
 
 def test_accepts_measured_operation_costs(tmp_path):
     table = (
-        "[network.inter_node.operations]\n"
-    table += "get = { seconds = 1e-5, bandwidth = 1e9 }\n"
+        "[network.inter_node.operations]\nget = { seconds = 1e-5, bandwidth = 1e9 }\n"
     )
     (trial,) = read(tmp_path, table).trials
     assert trial.network.inter_node.operations["get"].seconds == 1e-5
