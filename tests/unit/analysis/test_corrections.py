@@ -110,6 +110,16 @@ def test_pauses_slowed_asynchronous_runs_with_a_straggler(kind, factor, is_wrong
     assert any(corrections.check_known_faults([run])) == is_wrong
 
 
+@pytest.mark.parametrize(
+    ("file", "version", "is_wrong"),
+    [("t.csv", "0.2.0", True), ("t.csv", "0.3.0", False), ("", "0.2.0", False)],
+)
+def test_early_releases_misread_tables(file, version, is_wrong):
+    settings = {"problem.file": file, "problem.label": ""}
+    runs = measured("allreduce", settings, 1, {"packages": {"dsgd-bench": version}})
+    assert ("misread" in "".join(corrections.check_known_faults(runs))) == is_wrong
+
+
 @pytest.mark.parametrize("stored", [None, "x", [], float("inf")], ids=str)
 def test_a_damaged_revision_is_the_first(stored):
     assert revision.read({revision.KEY: stored}) == 1

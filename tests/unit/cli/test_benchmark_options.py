@@ -42,10 +42,10 @@ def test_a_comma_that_may_be_part_of_a_number_is_rejected(text):
         parse("--gradient-time", text)
 
 
-@pytest.mark.parametrize("text", ["3200", "25000", "400000", "25K", "25G", "25e9"])
-def test_a_low_bandwidth_without_a_unit_gets_a_warning(text, capsys):
-    parse("--bandwidth", text)
-    assert (f"write {text}M" in capsys.readouterr().err) == text.isdigit()
+@pytest.mark.parametrize("text", ["3200", "25000", "400000"])
+def test_a_low_bandwidth_needs_a_unit(text):
+    with pytest.raises(argparse.ArgumentError, match=f"write {text}M"):
+        parse("--bandwidth", text)
 
 
 @pytest.mark.parametrize("compute", ["", 'compute = {mode = "emulated", seconds = 1}'])
