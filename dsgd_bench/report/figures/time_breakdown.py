@@ -127,9 +127,7 @@ def _plot_load_balance(
 def records(configs: Configs) -> Iterator[Record]:
     """Yield each rank's step count and time breakdown in each run."""
     shown = [(c, shares) for c in configs if (shares := time_fractions(c.group))]
-    present = dict.fromkeys(category for _, shares in shown for category in shares)
-    # The newest category goes last, so that it shifts no released column.
-    categories = sorted(present, key=lambda category: category == "loading")
+    categories = dict.fromkeys(category for _, shares in shown for category in shares)
     for config, _ in shown:
         for run in config.group.runs:
             spans = run.times.seconds_per_rank.items()

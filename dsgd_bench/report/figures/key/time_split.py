@@ -267,9 +267,6 @@ def records(panels: Sequence[Panel]) -> Iterator[Record]:
                 FieldHeading("algorithm"): config and config.algorithm,
                 FieldHeading("trial_id"): config and config.trial.id,
                 FieldHeading("is_winner"): has_winner and is_leader,
-                # Scripts may read these two columns, although they no longer vary.
-                FieldHeading("basis"): Basis.RUNS.value,
-                FieldHeading("is_scaled"): False if seconds else None,
                 FieldHeading("time", "s"): seconds,
                 **{FieldHeading(part, "s"): parts.get(part) for part in PARTS},
             }
