@@ -292,12 +292,6 @@ def split_by_condition(
     return conditions
 
 
-def is_synchronous(kind: str) -> bool | None:
-    """Return whether a step of the algorithm waits for all ranks; None if unknown."""
-    algorithm = ALGORITHMS.get(kind)
-    return None if algorithm is None else algorithm.synchronous
-
-
 def keeps_step(kind: str) -> bool | None:
     """Return whether a straggler eventually slows all workers; None if unknown."""
     algorithm = ALGORITHMS.get(kind)

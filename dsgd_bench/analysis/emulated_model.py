@@ -17,8 +17,6 @@ class EmulatedModel(NamedTuple):
         Size of the emulated model.
     gradient_seconds : float
         Its time for one micro-batch; 0 if times are resampled.
-    simulated_network : str
-        Name of the preset or profile; empty on MPI, and for a study's own network.
     bandwidth : float
         Bit/s of the simulated or throttled links; 0 on a real network.
     is_throttled : bool
@@ -32,7 +30,6 @@ class EmulatedModel(NamedTuple):
 
     parameters: int
     gradient_seconds: float
-    simulated_network: str
     bandwidth: float
     is_throttled: bool
     hosts: int
@@ -67,7 +64,6 @@ def find_emulated_model(run: RunMetrics) -> EmulatedModel | None:
     return EmulatedModel(
         parameters=parameters,
         gradient_seconds=gradient_seconds,
-        simulated_network=settings.get("network.name", ""),
         bandwidth=limit if is_throttled else simulated_bandwidth,
         is_throttled=is_throttled,
         hosts=run.trial.nodes,

@@ -57,28 +57,6 @@ else:
         host_kernels = import_module("dsgd_bench.arrays._kernels")
     except ImportError as error:
         host_kernels = _MissingExtension(error)
-    for _name in (  # missing in an older build
-        "atomic_sleep",
-        "atomic_wake",
-        "summed_descend",
-        "summed_update",
-        "write_int4",
-        "read_int4",
-        "add_int4",
-        "transformer_gradient",
-        "transformer_losses",
-        "gossip_step",
-        "extract_bfloat16",
-        "replace_bfloat16",
-        "allreduce_bfloat16",
-        "write_bfloat16_sum",
-        "sum_bfloat16_pairs",
-        "published_bfloat16_step",
-        "push_bfloat16_step",
-        "local_step",
-        "global_and_local_step",
-    ):
-        vars(host_kernels).setdefault(_name, _decline)
 
 _path = NUMPY
 

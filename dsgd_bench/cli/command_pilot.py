@@ -9,7 +9,6 @@ from pathlib import Path
 
 from dsgd_bench.cli import login_node, pilot_announcement
 from dsgd_bench.config.cells import problem_parts
-from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.problems import first_rank
 from dsgd_bench.spec.machine import Machine
@@ -79,13 +78,6 @@ def _complete_pilot(
     study: Study, arguments: argparse.Namespace, machine: Machine
 ) -> Records:
     setup = choose_setup(study, arguments, machine)
-    job = getattr(arguments, "pilot_job", None)
-    # A job of 0.12.0 reads the study file again.
-    if job and not (arguments.pilot_request or pilot_job.has_trials(job, study.trials)):
-        raise ConfigError(
-            f"{study.path} has changed since the job of its pilot was submitted: "
-            "submit the study again"
-        )
     if arguments.rank_nodes and not arguments.ranks and not arguments.trials:
         allocation.check_mpi_job(study, arguments.rank_nodes)
 

@@ -31,9 +31,6 @@ from dsgd_bench.io.user_numbers import (
     is_number,
 )
 
-SEPARATORS = ",;\t"
-"""The cell separators that spreadsheets write."""
-
 MAX_CELL_LINES = 20
 """Maximum number of lines that a quoted cell may span."""
 
@@ -127,24 +124,6 @@ def read(path: Path, layout: InputLayout) -> list[str]:
         If the file cannot be read, a column is missing, or a cell is invalid.
     """
     return _parse_table(user_text.read_export(path), layout)
-
-
-def parse_rows(text: str, heading: str, example: str) -> list[str]:
-    """Return the columns named in `heading`, as `read` does, without range checks.
-
-    Raises
-    ------
-    ConfigError
-        If a column is missing, or a cell is invalid.
-    """
-    names = heading.split(",")
-    columns = (
-        InputColumn((name,), "label")
-        if name in ("from", "to")
-        else InputColumn((name,), optional="from" in names)
-        for name in names
-    )
-    return _parse_table(text, InputLayout(tuple(columns), example))
 
 
 def _parse_table(text: str, layout: InputLayout) -> list[str]:

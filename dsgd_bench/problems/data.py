@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -253,19 +253,12 @@ def load_file(
     """
     # The type is part of the key because header = true and header = 1 compare equal.
     version = *input_files.change_key(path), isinstance(settings.header, bool)
-    return _cached_file(path, None, settings, dtype, version)
-
-
-def load_libsvm(path: Path, dtype: np.dtype[Any]) -> LabeledData:
-    """Return the samples of a LIBSVM file as dense, unscaled rows; see `load_file`."""
-    version = input_files.change_key(path)
-    return _cached_file(path, "libsvm", DEFAULT_FILE_SETTINGS, dtype, version)
+    return _cached_file(path, settings, dtype, version)
 
 
 @lru_cache(maxsize=1)
 def _cached_file(
     path: Path,
-    kind: Literal["libsvm"] | None,
     settings: FileSettings,
     dtype: np.dtype[Any],
     _version: tuple[int, ...],
@@ -280,7 +273,7 @@ def _cached_file(
         text_stream.check_encoding(settings.encoding)
         (inputs, labels, preprocessing), n, reading = reader.read_samples(
             path,
-            kind or detection.detect_format(path, settings.encoding),
+            detection.detect_format(path, settings.encoding),
             settings,
             dtype,
             HELD_OUT_DIVISOR,

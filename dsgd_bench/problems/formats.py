@@ -167,36 +167,21 @@ def _check_labels(labels: Bytes, name: str) -> None:
         )
 
 
-def read_libsvm(
+def read_libsvm_rows(
     path: Path, dtype: np.dtype[Any]
-) -> tuple[Array, NDArray[np.int64], int]:
-    """Return the rows of a LIBSVM file, the class of each, and the number of classes.
+) -> tuple[Array, NDArray[np.float64]]:
+    """Return the dense rows of a LIBSVM file and their labels.
 
     Each line is ``LABEL INDEX:VALUE INDEX:VALUE ...``, and omitted features are zero.
-    The returned rows are dense. Labels must be integers, and are mapped to classes
-    0, 1, ... in ascending order.
 
     Raises
     ------
     ConfigError
         If scikit-learn is not installed.
     FormatError
-        If the file is missing, is not in LIBSVM format, has fewer than two classes,
-        or would take more than `MAX_DENSE_BYTES` bytes.
+        If the file is missing, is not in LIBSVM format, or would take more than
+        `MAX_DENSE_BYTES` bytes.
     """
-    rows, labels = read_libsvm_rows(path, dtype)
-    if (labels != np.rint(labels)).any():
-        raise FormatError(f"{path} has labels that are not integers")
-    names, classes = np.unique(labels, return_inverse=True)
-    if len(names) < 2:
-        raise FormatError(f"{path} has {len(names)} class, expected two or more")
-    return rows, classes.astype(np.int64), len(names)
-
-
-def read_libsvm_rows(
-    path: Path, dtype: np.dtype[Any]
-) -> tuple[Array, NDArray[np.float64]]:
-    """Return the dense rows of a LIBSVM file and their labels; see `read_libsvm`."""
     rows, labels = _read_sparse(path, dtype)
     samples, features = rows.shape
     nbytes = samples * features * dtype.itemsize

@@ -21,7 +21,7 @@ from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.trace import legacy, safe_read, shapes
 from dsgd_bench.trace.time_to_target import TimeToTarget
-from dsgd_bench.trace.variables import RENAMED_VARIABLES, SCHEMA, VARIABLES
+from dsgd_bench.trace.variables import SCHEMA, VARIABLES
 
 if TYPE_CHECKING:
     import xarray
@@ -122,7 +122,6 @@ class Trace:
             raise ValueError("its dsgd_epoch_samples or dsgd_model_bytes is too small")
 
     def __getitem__(self, name: str) -> NDArray[Any]:
-        name = RENAMED_VARIABLES.get(name, name)
         if name in self._arrays:
             return self._arrays[name]
         if name not in VARIABLES:

@@ -7,14 +7,12 @@ times could not be checked against its text.
 
 from dataclasses import dataclass
 
-from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.analysis.aggregation import RunGroup, seconds_per_epoch
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
 
 PAPER = "Lian et al., Asynchronous Decentralized Parallel SGD, ICML 2018"
-PAPER_SETTING = "ResNet-20 on CIFAR-10, 16 workers, one of them slowed"
 
 
 @dataclass(frozen=True)
@@ -40,14 +38,6 @@ class PaperPoint:
 
 
 PAPER_RANKS, PAPER_STRAGGLERS = 16, 1
-
-
-def paper_points(algorithm: str) -> list[PaperPoint]:
-    """Return the published values for an algorithm or its variants; empty if none.
-
-    All variants of AD-PSGD are compared with the single variant in the paper.
-    """
-    return published_points(ALGORITHMS.get(algorithm))
 
 
 def published_points(facts: Facts | None) -> list[PaperPoint]:

@@ -43,9 +43,6 @@ RELATIVE_EFFICIENCY = 0.955
 """Efficiency of the signed-rank test relative to the t-test, for normal log ratios."""
 
 
-MAX_PAIRS = max(LOOK_SHARES)
-"""Largest number of pairs that is ever recommended or run."""
-
 MAX_LOG_RATIO = 700.0
 """Largest log ratio whose exponential safely fits a float; damaged traces exceed it."""
 
@@ -324,7 +321,7 @@ def pairs_needed(comparison: PairedComparison, comparisons: int = 1) -> int | No
     -------
     int or None
         The number of pairs at the next scheduled test that has enough power. None if
-        no test up to `MAX_PAIRS` pairs has, or if the difference is below the
+        no test up to the last look has, or if the difference is below the
         resolution of the times.
     """
     count, first_look = comparison.ratio.count, min_pairs(comparisons)

@@ -12,10 +12,7 @@ from dsgd_bench.fabric.base import BITS_PER_BYTE
 from dsgd_bench.fabric.virtual.flows import BandwidthFraction
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.ranges import MAX_BIT_RATE, MIN_BIT_RATE
-from dsgd_bench.spec.table_layouts import BANDWIDTH, MAX_TIME_SECONDS, NODE, SECONDS
-
-LATEST = MAX_TIME_SECONDS
-"""Largest accepted time in seconds; Unix timestamps exceed it."""
+from dsgd_bench.spec.table_layouts import BANDWIDTH, NODE, SECONDS
 
 
 class BackgroundTraffic:

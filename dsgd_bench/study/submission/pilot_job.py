@@ -3,9 +3,6 @@
 The job runs ``submit`` on the `PilotRequest` and the snapshot in its folder. It has the
 ranks of the pilot's next run, and submits a further job if a later run needs more.
 Its record lists no trials.
-
-A job that 0.12.0 queued has no request. It repeats the user's command, with the
-plug-ins and the machine file as they were submitted.
 """
 
 import json
@@ -99,17 +96,15 @@ def format_command(submission: Submission, work: PilotWork, folder: Path) -> lis
     ]
 
 
-def read_request(folder: Path) -> PilotRequest | None:
-    """Return the request of a job with its trials; None if 0.12.0 has queued it.
+def read_request(folder: Path) -> PilotRequest:
+    """Return the request of a job with its trials.
 
     Raises
     ------
     ConfigError
-        If the job's files are damaged.
+        If the job's files are missing or damaged.
     """
     path, trials = folder / REQUEST_FILE, job_snapshot.read_trials(folder)
-    if not path.exists():
-        return None
     try:
         request = msgspec.convert(
             json.loads(files.read_text(path)),
@@ -126,17 +121,15 @@ def read_request(folder: Path) -> PilotRequest | None:
 
 
 @contextmanager
-def restore(folder: Path) -> Iterator[PilotRequest | None]:
+def restore(folder: Path) -> Iterator[PilotRequest]:
     """Read plug-ins and inputs as they were submitted; yield `read_request`."""
-    trials, request = job_snapshot.read_trials(folder), read_request(folder)
+    request = read_request(folder)
+    trials = request.study.trials
     for trial in trials:
-        # A tuned study names the plug-ins' files, and so does a command of 0.12.0.
-        loader.freeze(trial.sources.values())
+        loader.freeze(trial.sources.values())  # a tuned study names their files
     with inputs.as_submitted(trials, job_snapshot.input_store(folder.parents[1])):
-        if request:
-            loader.trust(source_store.read(folder))
-            request = structs.replace(request, study=read_study(request.study))
-        yield request
+        loader.trust(source_store.read(folder))
+        yield structs.replace(request, study=read_study(request.study))
 
 
 def list_active(study_folder: Path) -> dict[Path, records.JobRecord]:
@@ -154,5 +147,7 @@ def count_ranks(folder: Path) -> int:
 
 def has_trials(folder: Path, trials: Sequence[Trial]) -> bool:
     """Return whether a job was submitted for the pilot of these trials."""
+    if not (folder / REQUEST_FILE).exists():  # such a job asks to be submitted again
+        return False
     submitted = job_snapshot.read_trials(folder)
     return set(map(trial_id, submitted)) == set(map(trial_id, trials))

@@ -9,7 +9,7 @@ from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.submission import job_snapshot, pilot_job
+from dsgd_bench.study.submission import pilot_job
 from dsgd_bench.trace import command_record
 
 ActiveJobs = dict[Path, records.JobRecord]
@@ -86,11 +86,7 @@ def _compare_pilot(folder: Path, latest: Study | None) -> tuple[set[str], set[st
     if latest is None:
         return set(), set()
     try:
-        request = pilot_job.read_request(folder)
-        if request:
-            study = request.study
-        else:
-            study = Study(folder.name, folder, tuple(job_snapshot.read_trials(folder)))
+        study = pilot_job.read_request(folder).study
     except ConfigError:  # its job reports that
         return set(), set()
     earlier = command_record.describe(study)

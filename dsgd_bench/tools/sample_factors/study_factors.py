@@ -62,9 +62,7 @@ class EfficiencyStudy:
         If the folder of the logs cannot be created.
     """
 
-    def __init__(
-        self, study: Study, setup: TuningSetup, *, prints_warnings: bool = True
-    ) -> None:
+    def __init__(self, study: Study, setup: TuningSetup) -> None:
         if not study.tables:
             raise ConfigError(f"{study.path} is a trace: give a study file")
         study = networks.with_nodes_of(study, setup.profile)
@@ -81,7 +79,7 @@ class EfficiencyStudy:
         )
         seeds = range(first, first + max(repeats, MIN_SEEDS))
         self._tuner, self._setup = replace(tuner, study_seeds=seeds), setup
-        self._path, self._prints_warnings = study.path, prints_warnings
+        self._path = study.path
         self._comparisons = configurations.comparisons_of(self._configurations, options)
         self._measured: dict[str, TunedResult] = {}
         self._warnings: list[str] = []
@@ -236,8 +234,7 @@ class EfficiencyStudy:
     def _warn(self, message: str) -> None:
         if message not in self._warnings:
             self._warnings.append(message)
-            if self._prints_warnings:
-                printing.print_stderr(f"warning: {message}")
+            printing.print_stderr(f"warning: {message}")
 
 
 def _tasks(comparison: Comparison) -> list[SearchTask]:

@@ -5,7 +5,6 @@ import math
 import time
 import tomllib
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -345,14 +344,8 @@ def _gradient_seconds(trial: Trial, folder: Path) -> float:
         ranks=1, algorithm=_reference(), problem=problem, budget=BudgetSpec()
     )
     data = tuple(file for file in trial.inputs if file.section == "problem")
-    unhashed, path = (
-        folder / f"gradient-seconds-{trial_id(each)}.txt"
-        for each in (problem_only, structs.replace(problem_only, inputs=data))
-    )
-    if not path.exists() and unhashed.exists():
-        # The first release with tuning named the file without the data's hashes.
-        with suppress(OSError):
-            unhashed.rename(path)
+    name = trial_id(structs.replace(problem_only, inputs=data))
+    path = folder / f"gradient-seconds-{name}.txt"
     try:
         seconds = float(files.read_text(path))
     except (OSError, ValueError):

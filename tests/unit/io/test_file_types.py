@@ -23,7 +23,7 @@ PACKERS = [gzip.compress, bz2.compress, lzma.compress]
 
 READERS = {
     "text": lambda path: text.load(str(path), 4),
-    "libsvm": lambda path: data.load_libsvm(path, FLOAT),
+    "libsvm": lambda path: data.load_file(path, FLOAT),
     "table": lambda path: table_files.resolve(str(path), None, "slowdown.speeds"),
     "edges": lambda path: graphs.make(f"file:{path}", 2),
 }
@@ -54,8 +54,15 @@ BINARY = {
 }
 
 
-@pytest.mark.parametrize("reader", READERS)
-@pytest.mark.parametrize("kind", BINARY)
+@pytest.mark.parametrize(
+    ("reader", "kind"),
+    [
+        (reader, kind)
+        for reader in READERS
+        for kind in BINARY
+        if reader != "libsvm" or not kind.startswith(("NumPy", "Parquet"))  # both load
+    ],
+)
 def test_error_names_the_binary_file_type(tmp_path, reader, kind):
     path = tmp_path / "data"
     path.write_bytes(BINARY[kind])
@@ -97,7 +104,7 @@ def test_accepts_text_that_starts_like_a_signature():
 def test_reads_libsvm_with_any_name_and_line_endings(tmp_path, content):
     path = tmp_path / "data.gz"
     path.write_bytes(content)
-    rows, labels, _ = formats.read_libsvm(path, FLOAT)
+    rows, labels = formats.read_libsvm_rows(path, FLOAT)
     assert (rows.tolist(), labels.tolist()) == ([[0.5, 2], [0, 1]], [1, 0])
 
 
@@ -117,4 +124,4 @@ def test_a_libsvm_error_names_its_line_and_cause(tmp_path, content, message):
     path = tmp_path / "data"
     path.write_bytes(content)
     with pytest.raises(formats.FormatError, match=message):
-        formats.read_libsvm(path, FLOAT)
+        formats.read_libsvm_rows(path, FLOAT)

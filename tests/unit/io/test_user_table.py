@@ -12,7 +12,6 @@ from dsgd_bench.config import table_files
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.link_graph import LinkGraph
 from dsgd_bench.fabric.virtual.varying_bandwidth import RecordedBandwidths
-from dsgd_bench.io import user_table
 from dsgd_bench.slowdowns.recorded import RecordedSlowdown
 from dsgd_bench.spec.network import NetworkSpec, TopologySpec
 from dsgd_bench.spec.trial import SlowdownSpec
@@ -152,7 +151,7 @@ def test_switch_names_may_have_accents(tmp_path, encoding):
 
 
 @pytest.mark.parametrize("error", ["#N/A", "#DIV/0!", "#NV", "#\xa1VALOR!", "#####"])
-@pytest.mark.parametrize("separator", user_table.SEPARATORS)
+@pytest.mark.parametrize("separator", ",;\t")
 @pytest.mark.parametrize("column", range(3))
 def test_spreadsheet_error_cell_is_not_a_comment(tmp_path, error, separator, column):
     for key, header in ((SPEEDS, "seconds,rank,factor"), (CABLES, "from,to,bandwidth")):
@@ -224,7 +223,3 @@ def test_a_unix_timestamp_is_rejected_in_a_study_but_not_in_a_stored_trial():
 
 def test_a_file_name_may_have_a_comma(tmp_path):
     assert read(tmp_path, PLAIN, name="speeds, final.csv") == ROWS
-
-
-def test_parse_rows_returns_the_named_columns():
-    assert user_table.parse_rows(PLAIN, "factor,seconds", "4,60") == ["1.5,0", "4,60"]

@@ -129,13 +129,10 @@ def predict_exact_factor(target: Target, workers: int, batch: int) -> Interval:
     )
 
 
-def predict_hours(group: RunGroup, target: Target | None = None) -> HoursPrediction:
-    """Return the prediction for the repeats of one configuration.
-
-    `target` replaces the result of `find_target`.
-    """
+def predict_hours(group: RunGroup) -> HoursPrediction:
+    """Return the prediction for the repeats of one configuration."""
     trial = group.first.trial
-    target = target or find_target(trial)
+    target = find_target(trial)
     finished = [run for run in group.runs if run.times.samples_per_second]
     status, reason = _find_status(group.runs, finished)
     if status != VALID:

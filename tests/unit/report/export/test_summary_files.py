@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis.expectations.findings import HOLDS
+from dsgd_bench.analysis.expectations.findings import HOLDS, INCONCLUSIVE
 from dsgd_bench.report.export import summary_files
 from tests.support.runs import synthetic
 from tests.support.runs.expectation_studies import ASYNC_SLOWDOWN
@@ -16,10 +16,9 @@ from tests.support.runs.timed_runs import cached_trial
 def test_json_has_every_finding_with_its_range(expectations_report):
     content = json.loads((expectations_report[0] / "summary.json").read_text())
     by_name = {each["name"]: each for each in content["studies"][0]["expectations"]}
-    inconclusive = "cannot be told with so few runs"  # stable value that scripts parse
-    assert by_name[ASYNC_SLOWDOWN]["verdict"] == inconclusive
+    assert by_name[ASYNC_SLOWDOWN]["verdict"] == INCONCLUSIVE
     by_verdict = {each["verdict"]: each for each in by_name[ASYNC_SLOWDOWN]["findings"]}
-    violation = by_verdict[inconclusive]
+    violation = by_verdict[INCONCLUSIVE]
     assert violation["measured"] > violation["high"]
     assert by_verdict[HOLDS]["low"] <= by_verdict[HOLDS]["measured"]
 
