@@ -385,7 +385,7 @@ class Algorithm(Facts):
         return "" if self.sixteen_bit else f"algorithm {self.name} has no 16-bit form"
 
     def convert_legacy_settings(self, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Translate legacy settings of earlier versions into current ones."""
+        """Convert the `Facts.former_settings` among a stored trial's settings."""
         converted = dict(settings)
         for name, convert in self.former_settings.items():
             if name in converted:

@@ -8,7 +8,7 @@ let the ranks agree. `save_checkpoint` and `load_checkpoint` write and read a st
 `Workload` describes a model and its data to a study. These names are imported on first
 use.
 
-Released behavior depends on the following private members and patches. Check them when
+The package depends on the following private members and patches. Check them when
 PyTorch or a framework changes, and add no more.
 
 - ``internals.py`` uses private members of PyTorch's objects, and temporarily wraps a

@@ -39,8 +39,7 @@ ALWAYS_STORED = {
     "CodecSpec": "encode decode",
     "InputFile": "assumed",
 }
-"""Fields that are stored even with their default, because scripts that read released
-traces may rely on them. This table is closed: never add to it."""
+"""Fields that the trace format stores even with their default. Never add to it."""
 
 
 def to_table(value: Struct) -> dict[str, Any]:

@@ -147,7 +147,7 @@ def write_study(arguments: argparse.Namespace) -> int:
         Path(code.place) for trial in trials for code in trial.sources.values()
     }
     file = _copy_template(source, arguments.file, plugin_files)
-    if shipped.is_shipped_study(source):  # a new copy has no released trials to keep
+    if shipped.is_shipped_study(source):
         text = files.read_bytes(file).replace(b"\nprobe = false", b"\nprobe = true")
         files.write_bytes(file, text)
     _print_next_step(file, "plan", str(file))

@@ -6,13 +6,25 @@ import re
 import shutil
 from pathlib import Path
 
+from dsgd_bench.trace.variables import RENAMED_VARIABLES
+
+FORMER_KEYS = {*RENAMED_VARIABLES, "former_names"}
+"""The keys that summaries up to version 11 have beside the current ones."""
+
 DATA_KEYS = {"provenance", "progress", "statuses", "cost", "what_if"}
 """JSON objects whose keys depend on the machine or on the outcome."""
 
 
 def csv_rows(path):
+    """Return the rows of a CSV file, with today's names of the renamed columns."""
     with Path(path).open(newline="") as file:
-        return list(csv.DictReader(file))
+        reader = csv.DictReader(file)
+        headings = [heading.partition(" ") for heading in reader.fieldnames or ()]
+        reader.fieldnames = [
+            RENAMED_VARIABLES.get(name, name) + space + unit
+            for name, space, unit in headings
+        ]
+        return list(reader)
 
 
 def json_keys(path):
@@ -23,10 +35,10 @@ def json_keys(path):
             for item in value:
                 yield from walk(item, prefix)
         elif isinstance(value, dict):
-            for key, item in value.items():
+            for key in value.keys() - FORMER_KEYS:
                 yield prefix + key
                 if key not in DATA_KEYS:
-                    yield from walk(item, f"{prefix}{key}/")
+                    yield from walk(value[key], f"{prefix}{key}/")
 
     return sorted(set(walk(json.loads(Path(path).read_text()), "")))
 
