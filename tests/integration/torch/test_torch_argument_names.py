@@ -57,7 +57,7 @@ MODULE = {"kind": "torch", "module": "mine.py:module"}
 def inputs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("mine.py").write_text(SOURCE)
-    rows = (f"{k},{k % 7},{k % 2}\n" for k in range(200))
+    rows = (f"{k % 11},{k % 7},{k % 2}\n" for k in range(200))
     Path("table.csv").write_text("a,b,y\n" + "".join(rows))
 
 
