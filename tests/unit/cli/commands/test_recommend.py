@@ -43,7 +43,7 @@ def test_values_accept_units(flag, text, value):
         ("model-bytes", "7B", "7 billion parameters, but the size is in bytes"),
         ("model-bytes", "405b", "write 810e9 for 16-bit or 1620e9 for 32-bit"),
         ("model-bytes", "1.5B", "1.5 billion parameters"),
-        ("map", "bytes=7B:70B,rate", "7 billion parameters"),
+        ("map", "bytes=7B:70B,bandwidth", "7 billion parameters"),
         ("model-bytes", "1.000", "is not a size"),
         ("model-bytes", "1,5G", "is not a size"),
         ("model-bytes", "1e400", "is not a size"),

@@ -54,7 +54,7 @@ def test_winner_map_changes_with_the_straggler(two_algorithms, tmp_path, capsys)
     ("axes", "said"),
     [
         ("latency,profile", "'profile' is not a map axis"),
-        ("latencies,rate", "did you mean 'latency'?"),
+        ("latencies,bandwidth", "did you mean 'latency'?"),
         ("latency", "does not name two axes"),
         ("latency,bandwidth=fast:1G", "'fast' is not a bit rate"),
         ("latency,bandwidth=1G", "bandwidth has one value"),
@@ -67,7 +67,7 @@ def test_rejects_invalid_map_axes(axes, said, capsys):
     assert said in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("more", [[], ["--map", "rate=1G:10G,latency=1e-5:1e-3"]])
+@pytest.mark.parametrize("more", [[], ["--map", "bandwidth=1G:10G,latency=1e-5:1e-3"]])
 @pytest.mark.slow
 def test_warns_about_speeds_that_end_early(more, two_algorithms, tmp_path, capsys):
     (tmp_path / "speeds.csv").write_text("seconds,rank,factor\n0,0,1\n0.5,0,4\n")
@@ -140,8 +140,8 @@ def test_simulated_model_need_not_fit_in_memory(monkeypatch):
         ("16", "", 2, "mine.toml has no target"),
         ("[8, 16]", "--target 1", 2, "mine.toml sweeps its problem"),
         ("16", "--target 99", 2, "the initial model already meets the target"),
-        ("16", "--target 99 --map slow=1:2,rate=1G:2G", 2, "the initial model"),
-        ("16", "--target 1 --trials 4 --map slow,rate", 2, "a map is not tuned"),
+        ("16", "--target 99 --map slow=1:2,bandwidth=1G:2G", 2, "the initial model"),
+        ("16", "--target 1 --trials 4 --map slow,bandwidth", 2, "a map is not tuned"),
         ("16", "--target nan", 2, "target is NaN"),
         ("16", "--target 1 --links 100M", 2, "write 1:100M"),
         ("16", "--target 1 --links 5:100M", 2, "5 slow links were requested"),
