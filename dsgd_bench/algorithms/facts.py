@@ -332,7 +332,7 @@ class Facts:
     elementwise : bool
         Whether it treats all elements of the model alike and independently, and never
         lets the order of arrival decide for whom a worker waits. A user's loop may then
-        run it on each shard of a sharded model.
+        run it on each shard of a sharded model, and a plug-in may get padded messages.
     epoch_settings : tuple of str
         The settings that count epochs, for which a user's loop needs their length.
     sixteen_bit : bool

@@ -120,11 +120,16 @@ def _load_study(
 
 def describe_site(arguments: argparse.Namespace) -> "Site":
     """Return the place where the command's study will run."""
+    from dsgd_bench.config.networks import NodeChanges
     from dsgd_bench.study.preparation import Site
 
-    machine = read_machine(arguments)
     return Site(
-        machine, arguments.nodes_of, arguments.rank_nodes, arguments.gather_gpus
+        read_machine(arguments),
+        arguments.nodes_of,
+        arguments.rank_nodes,
+        arguments.gather_gpus,
+        getattr(arguments, "profile", None),
+        NodeChanges(arguments.node_gpus, arguments.node_bandwidth),
     )
 
 

@@ -141,6 +141,8 @@ def describe_model(arguments: argparse.Namespace, tables: Table) -> None:
     others = [x for x in arguments.set if not _is_option(x, "--batch")]
     written = _rename_keys(others, MODEL_KEYS)
     relevant = [x for x in written if x.lstrip().startswith(model_options.SECTIONS)]
+    if getattr(arguments, "compute_from", None):
+        relevant.append('compute.mode="resampled"')
     model = model_options.describe_model(
         tables,
         sweep.override({}, relevant),

@@ -65,3 +65,7 @@ class OmissionReason(str):
         reason = cls(sentence)
         reason.cause, reason.round_seconds = data.cause, data.round_seconds
         return reason
+
+
+IDLE_LINKS = OmissionReason.create("pilot", "the model does not load the links")
+"""The reason for a form for large messages that probes show to be needless."""

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH, BitRate, Seconds
+from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH, BitRate, ByteCount, Seconds
 from dsgd_bench.spec.trial import MAX_ACCUMULATION
 
 DROP_STRAGGLERS = "drop_stragglers"
@@ -38,9 +38,10 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether probes of a few steps choose each row's accumulation and number format
         with large messages, so that the other forms are not trained.
     large_problem : bool
-        Like `large_model`, but the algorithms also run without these forms, and
-        ``[large_messages]`` keeps the model's size. Commands set it for a model that
-        exceeds ``large_messages.parameters``.
+        Like `large_model`, but the algorithms also run without these forms, and probes
+        decide which of them train. Commands set it if the model may load the links.
+    model_bytes : int
+        The size of the problem's own model, which commands set.
     plain : str
         The conditions in which an algorithm also runs as it is written, although a form
         replaces it: ``none``, those of the ``slowdowns``, or ``all``. An override that
@@ -60,6 +61,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     grow_budget: bool = False
     probe: bool = False
     large_problem: bool = False
+    model_bytes: ByteCount = 0
     plain: Literal["none", "slowdowns", "all"] = "none"
     contenders: bool = False
     always: tuple[str, ...] = ()
@@ -71,8 +73,8 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
     Attributes
     ----------
     parameters : int
-        Their ``compute.parameters``; 0 omits them. Measured gradients keep the size of
-        their model, and so does a study that sets ``compute.parameters`` itself.
+        Their ``compute.parameters``; 0 omits them. Only a smaller built-in model with
+        emulated gradients is padded, and only if the study sets no size itself.
     seconds : float
         Their ``compute.seconds``, if they have `parameters`; 0 keeps the study's.
     bandwidth : float or tuple of float
@@ -87,7 +89,7 @@ class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether the undisturbed condition, from which they are derived, is left out.
     padded : bool
         Whether the model is padded to `parameters`. If not, it keeps its size and its
-        gradient time; a command selects that if a workload's algorithm compresses.
+        gradient time.
     """
 
     parameters: Annotated[int, Meta(ge=0, le=MAX_VECTOR_LENGTH)] = 2_560_000

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
-from dsgd_bench.config.cells import open_forms
+from dsgd_bench.config.cells import open_forms, search_fit
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.spec.contenders import Prediction
@@ -179,8 +179,14 @@ class _Choices:
 
     def _find_losers(self, chosen: Sequence[Trial]) -> dict[int, OmissionReason]:
         is_compared = any(trial.cell.is_per_node for trial in chosen)
-        costs = {}
+        ratios, costs = {}, {}
         for index, trial in enumerate(chosen):
+            if (ratio := self._measure_ratio(trial)) is not None:
+                ratios[index] = trial, ratio
+        idle = node_choice.find_idle(ratios)
+        for index, trial in enumerate(chosen):
+            if index in idle:
+                continue
             if trial.choice and trial.contends and not trial.is_open:
                 prediction = trial.choice.prediction
                 costs[index] = trial, (prediction and prediction.seconds) or math.inf
@@ -192,16 +198,33 @@ class _Choices:
 
             for key in find_challengers(costs, losers, self._places, self._failed_ids):
                 del losers[key]
-        return losers
+        return losers | idle
 
-    def _predict_time(self, trial: Trial) -> float | None:
-        """Return a multiple of a chosen form's time to target; None without a probe."""
+    def _read_timing(self, trial: Trial) -> "Timing | None":
+        """Return the timing of a chosen form; None without a probe."""
         if trial.is_open or not (trial.choice and trial.choice.needs_probes):
             return None
         count, width = trial.compute.accumulation, trial.form[1]
         probe = open_forms.build_probe(trial.with_open_form(), count, width)
-        if (timing := self._probes.read_timing(probe)) is None:
+        return self._probes.read_timing(probe)
+
+    def _measure_ratio(self, trial: Trial) -> float | None:
+        """Return the transfer ratio of a further form, if only its probe can tell."""
+        is_added = trial.cell.addition == "form" and not trial.compute.parameters
+        is_known = search_fit.find_transfer_ratio(trial) is not None
+        if not is_added or is_known or trial.slowdown.links.label:
             return None
+        timing = self._read_timing(trial)
+        if not (timing and timing.all_reduce and timing.gradient):
+            return None
+        transfer = timing.all_reduce / search_fit.count_transfers(trial)
+        return transfer * trial.compute.accumulation / timing.gradient
+
+    def _predict_time(self, trial: Trial) -> float | None:
+        """Return a multiple of a chosen form's time to target; None without a probe."""
+        if (timing := self._read_timing(trial)) is None:
+            return None
+        count, width = trial.compute.accumulation, trial.form[1]
         option = open_forms.find_option(trial, count, width, timing.all_reduce)
         return (option.samples or math.inf) / count * predict_step(trial, timing, count)
 

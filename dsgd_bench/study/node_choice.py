@@ -8,19 +8,23 @@ rate, because the probes and the searches then predict nothing.
 With ``forms.contenders``, all forms of a *side* compete: the forms of all-reduce in one
 condition, or all its rivals there. Those within `CLOSE_FACTOR` of the side's best
 train, and so does every row without a prediction.
+
+Where only probes can tell whether the model loads the links, the further forms for
+large messages train only if it does.
 """
 
 import math
 from collections import defaultdict
 from collections.abc import Mapping
+from statistics import median
 
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
-from dsgd_bench.config.cells import form_choice, node_forms
+from dsgd_bench.config.cells import form_choice, forms, node_forms
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.io.omission_reason import OmissionReason
+from dsgd_bench.io.omission_reason import IDLE_LINKS, OmissionReason
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.job import Job
@@ -43,6 +47,21 @@ def find_losers(costs: Costs) -> dict[int, OmissionReason]:
     for keys in list_sides(costs):
         losers |= _compare_side({key: costs[key] for key in keys})
     return losers
+
+
+def find_idle(ratios: Mapping[int, tuple[Trial, float]]) -> dict[int, OmissionReason]:
+    """Return the reason for each form whose measured transfer ratio is negligible.
+
+    All rows of a condition share one ratio, so that none gets a form that others lack.
+    """
+    conditions = defaultdict(list)
+    for key, (trial, _) in ratios.items():
+        conditions[_identify_condition(trial)].append(key)
+    idle = {}
+    for keys in conditions.values():
+        if median(ratios[key][1] for key in keys) < forms.MIN_LOADED_RATIO:
+            idle |= dict.fromkeys(keys, IDLE_LINKS)
+    return idle
 
 
 def list_sides(costs: Costs) -> list[list[int]]:

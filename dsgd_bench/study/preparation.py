@@ -7,13 +7,14 @@ from typing import Literal
 
 from msgspec import structs
 
-from dsgd_bench.config import read_study, shipped, sweep
+from dsgd_bench.config import networks, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, problem_parts, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import allocation, batch_fit, gpu_fit, message_fit, requested_gpus
 
@@ -36,12 +37,18 @@ class Site:
         The node of each rank, inside an MPI job.
     gather_gpus : callable
         Returns the GPU of each rank, inside an MPI job; collective.
+    profile : str or None
+        The preset or machine profile of a simulated network.
+    node : NodeChanges
+        The changes to that network's nodes.
     """
 
     machine: Machine
     nodes_of: Literal["job", "machine", "network"] = "job"
     rank_nodes: Sequence[str] = ()
     gather_gpus: Callable[[], Sequence[str]] = tuple
+    profile: str | None = None
+    node: networks.NodeChanges = networks.SAME_NODES
 
 
 def prepare_study(
@@ -81,7 +88,7 @@ def prepare_study(
             study = allocation.fit_groups(study, machine)
     if fits_gpus:
         study = _keep_contenders_size(study)
-    study = _fit_to_problem(study)
+    study = _fit_to_problem(study, site)
     if problem_parts.list_unpiloted(study):
         study = pilot(study, machine)
 
@@ -100,10 +107,10 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
             _announce(f"warning: {sharing}")
 
 
-def _fit_to_problem(study: Study) -> Study:
-    if (fitted := message_fit.fit_to_model(study)) is not study:
-        study = fitted
-        _announce(message_fit.describe_change(study))
+def _fit_to_problem(study: Study, site: Site) -> Study:
+    is_simulated = site.nodes_of == "network"
+    profile = (site.profile or DEFAULT_PRESET) if is_simulated else None
+    study = message_fit.fit_to_model(study, profile, site.node)
     if (fitted := batch_fit.omit_balancing(study)) is not study:
         study = fitted
         _announce(f"balanced all-reduce is omitted, because {batch_fit.REASON}")

@@ -22,6 +22,9 @@ DILUTED_KEYS = {"batch", "dtype", "shards", "recorded", "critical_batch", "model
 EMULATION_KEYS = ("compute.mode", "compute.seconds", "compute.parameters")
 """The overrides that decide how a workload's gradients are timed."""
 
+DIGITS_SECONDS = 0.004
+"""The gradient time of the shipped sweep, which says nothing about another model."""
+
 SECTIONS = ("problem", "optimizer", "compute", "tune")
 """The tables whose overrides the rules read."""
 
@@ -49,11 +52,13 @@ def describe_model(
     Raises
     ------
     ConfigError
-        If the critical batch does not suit the study or the other options.
+        If the critical batch does not suit the study or the other options, or a sweep
+        lacks the model's gradient time.
     """
     keys = {".".join(path) for path, _ in sweep.leaves(overrides)}
     flags = {*flags, *_imply_flags(tables, keys)}
-    if not flags or "size" in tables:  # the standard benchmark has its own keys
+    is_benchmark = "size" in tables  # it has its own keys
+    if is_benchmark or not (flags or is_simulated):
         return ModelDescription({}, [])
     changed = sweep.merge(tables, overrides)
     implied, notes, batch_key = {}, [], "problem.batch"
@@ -75,37 +80,58 @@ def describe_model(
     if "--workload" in flags:
         implied["problem.kind"] = "torch"
         notes += _describe_defaults(tables, keys)
-    mode, note = _choose_timing(tables, keys, flags, is_simulated=is_simulated)
-    if mode:
+    if mode := _choose_timing(tables, keys, flags, is_simulated=is_simulated):
         implied["compute.mode"] = mode
-    if note:
-        notes.append(note)
+    notes += _check_gradient_time(changed, keys, flags, is_simulated=is_simulated)
     return ModelDescription(implied, notes, batch_key)
 
 
 def _choose_timing(
     tables: Table, keys: set[str], flags: Collection[str], *, is_simulated: bool
-) -> tuple[str, str]:
-    """Return the implied ``compute.mode`` and a note; either may be empty."""
+) -> str:
+    """Return the implied ``compute.mode``, if there is one."""
     compute = _read_section(tables, "compute")
-    is_emulated = compute.get("mode") == "emulated"
-    keeps_time = is_emulated and "seconds" in compute and "compute.seconds" not in keys
     is_open = keys.isdisjoint(EMULATION_KEYS) and "parameters" not in compute
-    if "--gradient-time" in flags and not is_emulated:
-        return "emulated", ""
-    if "--parameters" in flags and keeps_time:
-        return "", (
-            f"a gradient still takes the study's {compute['seconds']} s: give that of "
-            "the large model with --gradient-time"
+    if "--gradient-time" in flags and compute.get("mode") != "emulated":
+        return "emulated"
+    return "measured" if "--workload" in flags and is_open and not is_simulated else ""
+
+
+def _check_gradient_time(
+    tables: Table, keys: Collection[str], flags: Collection[str], *, is_simulated: bool
+) -> list[str]:
+    """Return a note if another model keeps the overridden study's gradient time.
+
+    Raises
+    ------
+    ConfigError
+        If that is the time of the sweep's digits.
+    """
+    compute, problem = (
+        _read_section(tables, "compute"),
+        _read_section(tables, "problem"),
+    )
+    is_kept = compute.get("mode") == "emulated" and "seconds" in compute
+    if not is_kept or "compute.seconds" in keys:
+        return []
+    if "--parameters" in flags:
+        subject = "--parameters"
+    elif is_simulated and problem.get("workload"):
+        subject = "a simulated workload"
+    else:
+        return []
+    protocol = protocols.find_name(_read_section(tables, "tune").get("reuse"))
+    if protocol and compute["seconds"] == DIGITS_SECONDS:
+        raise ConfigError(
+            f"{subject} needs the time of your model's forward and backward pass on "
+            "one batch: add it, as in --gradient-time 87ms"
         )
-    if "--workload" in flags and is_open and not is_simulated:
-        return "measured", ""
-    if "--workload" in flags and is_open and keeps_time:
-        return "", (
-            "a simulation does not time gradients, so each takes the study's "
-            f"{compute['seconds']} s: give your model's with --gradient-time"
-        )
-    return "", ""
+    if protocol or not flags:  # the user has written this time for the model
+        return []
+    return [
+        f"a gradient still takes the study's {compute['seconds']} s: give your "
+        "model's time with --gradient-time"
+    ]
 
 
 def _imply_flags(tables: Table, keys: Collection[str]) -> set[str]:

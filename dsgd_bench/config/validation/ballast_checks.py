@@ -1,7 +1,8 @@
 """Validation of ``compute.parameters``: the settings that ballast would falsify."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
 
@@ -22,10 +23,17 @@ def rules(trial: Trial) -> Iterator[tuple[object, str]]:
         "model: add --gradient-time, or set compute.mode to emulated with "
         "compute.seconds",
     )
+    kind = trial.algorithm.kind
     yield (
-        compresses(trial),
+        loader.is_pinned(kind) and not ALGORITHMS[kind].elementwise,
+        f"{kind} does not declare Facts(elementwise=True), so padding the model with "
+        "zeros could falsify it: declare that if it neither compresses nor uses the "
+        "vector's length or layers, or remove compute.parameters (--parameters)",
+    )
+    yield (
+        _compresses(trial),
         "compute.parameters (--parameters) pads the model with zeros, which would "
-        f"falsify the compression of {trial.algorithm.kind}: remove one of them. "
+        f"falsify the compression of {kind}: remove one of them. "
         "An algorithm without compression can send 16 bits with "
         'algorithm.communication_dtype = "bfloat16"',
     )
@@ -41,22 +49,10 @@ def rules(trial: Trial) -> Iterator[tuple[object, str]]:
     )
 
 
-def compresses(trial: Trial) -> bool:
-    """Return whether a built-in algorithm compresses, which padding would falsify."""
+def _compresses(trial: Trial) -> bool:
     settings = trial.algorithm.settings
-    if loader.is_pinned(trial.algorithm.kind):  # its settings may mean anything
-        return False
     if "codec" in settings:
         return settings["codec"] not in ELEMENTWISE_CODECS
+    if loader.is_pinned(trial.algorithm.kind):  # its other settings may mean anything
+        return False
     return any(name in settings for name in COMPRESSION_SETTINGS)
-
-
-def plugin_warnings(trials: Iterable[Trial]) -> list[str]:
-    """Return a warning for each algorithm plug-in that runs with ballast."""
-    kinds = {trial.algorithm.kind for trial in trials if trial.compute.parameters}
-    return [
-        f"{kind} gets a flat vector that compute.parameters may pad with zeros: its "
-        "results are wrong if it compresses, or uses the vector's length or layers"
-        for kind in sorted(kinds)
-        if loader.is_pinned(kind)
-    ]

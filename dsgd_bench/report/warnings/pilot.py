@@ -142,14 +142,12 @@ def check_multiplied_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
         return
     rate, ratio, config = max(favored, key=lambda entry: entry[:2])
     trial = config.trial
-    # Without "auto", an algorithm's own rate shrinks faster below the reference ranks.
     yield (
         f"On {trial.ranks} ranks, the written learning rate"
         f" {trial.factors['optimizer.lr']:g} gave {config.name} {ratio:.3g} times the"
         " rate of all-reduce, which may explain a lead: to give all-reduce that rate,"
         " repeat the command without --algorithms, with"
-        f" --set algorithm.kind={BASELINE} --set algorithm.optimizer.scaling=auto"
-        f" --set algorithm.optimizer.lr={rate:.3g}"
+        f" --set algorithm.kind={BASELINE} --set algorithm.optimizer.lr={rate:.3g}"
     )
 
 

@@ -26,7 +26,7 @@ COMMAND = (
     "simulate sweep -j 1 --workload mine.py:make --optimizer adam --batch 4 --ranks 2 "
     "--algorithms adpsgd --slowdowns delays --contenders --confirm --target-steps 10 "
     "--set study.reference_ranks=2 --set forms.accumulation=[1] "
-    "--set measure.target.loss=3.0"
+    "--set measure.target.loss=3.0 --gradient-time 4ms"
 )
 
 

@@ -14,7 +14,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.errors import StoppedError
 from dsgd_bench.plugins import loader
-from dsgd_bench.study import message_fit, plan
+from dsgd_bench.study import plan
 from dsgd_bench.study.pilot import revisions
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.runs import _takes_global_batch, list_references
@@ -168,7 +168,7 @@ def test_compression_runs_on_slow_links_without_padding(study_with, slowdowns):
     study_with()
     changes = "problem.kind=torch", "problem.workload=mine.py:make", "study.ranks=2"
     axes = 'axes.algorithms=["powersgd"]', f"axes.slowdowns={slowdowns}"
-    study = message_fit.fit_to_model(read_study("sweep", [*changes, *axes]))
+    study = read_study("sweep", [*changes, *axes])
     kinds = {x.algorithm.kind for x in study.trials if x.slowdown.links.bandwidth}
     assert "powersgd" in kinds
     assert not any(trial.compute.parameters for trial in study.trials)

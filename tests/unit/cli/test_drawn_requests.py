@@ -77,6 +77,8 @@ def list_valid_rejections(algorithms, slowdowns, sizes, options):
         errors.append("would be mislabeled")  # the default network has 10 Gbit/s
     if "--parameters=1M" in options and COMPRESSING.intersection(algorithms):
         errors.append("would falsify the compression")
+    if "--parameters=1M" in options and "--gradient-time=10ms,50ms" not in options:
+        errors.append("needs the time of your model")
     ranks_per_node = 2 if "--set=network.ranks_per_node=2" in options else 1
     has_latency = "--set=slowdown.links.seconds=0.001" in options
     if has_latency and ranks_per_node == 2 and 2 in sizes:

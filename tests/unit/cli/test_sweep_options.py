@@ -12,6 +12,7 @@ from dsgd_bench.cli.benchmark_options import check_benchmark_options
 from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import durations, requested_gpus
 
@@ -64,9 +65,12 @@ def test_a_job_script_selects_the_submitted_trials(capsys):
         ("run sweep", {"mode": "measured"}),
         ("plan sweep --precision bf16", {"mode": "measured", "precision": "bfloat16"}),
         ("run sweep --gradient-time 5ms", {"seconds": 0.005}),
-        ("run sweep --parameters 1M", {"parameters": 10**6}),
+        (
+            "run sweep --parameters 1M --gradient-time 1s",
+            {"parameters": 10**6, "seconds": 1},
+        ),
         ("run sweep --set compute.mode=emulated", {"mode": "emulated"}),
-        ("simulate sweep", None),
+        ("simulate sweep --compute-from trace.h5", None),
     ],
 )
 def test_a_workload_is_measured_unless_its_time_is_emulated(line, compute):
@@ -79,10 +83,38 @@ def test_a_workload_is_measured_unless_its_time_is_emulated(line, compute):
 
 
 def test_a_workload_is_told_once_what_it_keeps(capsys):
-    read_overrides("simulate sweep --workload m.py:f")
-    kept, timed = capsys.readouterr().err.splitlines()
+    read_overrides("run sweep --workload m.py:f")
+    (kept,) = capsys.readouterr().err.splitlines()
     assert "optimizer sgd and batch of 2 per rank" in kept
-    assert "--gradient-time" in timed
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "run sweep --parameters 1M",
+        "plan copy.toml --parameters 1M",
+        "run sweep --workload m.py:f --parameters 1M",
+        "simulate sweep --workload m.py:f",
+        "simulate sweep --set problem.workload=m.py:f",
+        "simulate workload.toml",
+    ],
+)
+def test_another_model_does_not_get_the_gradient_time_of_the_digits(line):
+    text = shipped.study_file("sweep").read_text()
+    Path("copy.toml").write_text(text)
+    workload = 'kind = "torch"\nworkload = "m.py:f"'
+    Path("workload.toml").write_text(text.replace('kind = "mlp"', workload))
+    with pytest.raises(ConfigError, match="--gradient-time"):
+        read_overrides(line)
+    assert read_overrides(f"{line} --gradient-time 4ms")["compute"]["seconds"] == 0.004
+
+
+def test_a_gradient_time_that_a_copy_has_changed_stands(capsys):
+    text = shipped.study_file("sweep").read_text()
+    Path("copy.toml").write_text(text.replace("seconds = 0.004", "seconds = 0.087"))
+    found = read_overrides("run copy.toml --parameters 1M")
+    assert found == {"compute": {"parameters": 10**6}}
+    assert not capsys.readouterr().err
 
 
 def test_one_override_measures_the_gradients_in_five_conditions():

@@ -19,6 +19,15 @@ def test_study_without_the_table_has_no_network(tmp_path):
     assert Trial.from_json(trial.to_json()) == trial
 
 
+@pytest.mark.parametrize(
+    "line",
+    ["", "ranks_per_node = 2", "intra_node.latency = 1e-6", "allreduce.seconds = 0.1"],
+)
+def test_a_table_without_links_between_nodes_keeps_the_default_ones(tmp_path, line):
+    (trial,) = read(tmp_path, f"[network]\n{line}\n").trials
+    assert trial.network.inter_node == PRESETS["ethernet-10"].inter_node
+
+
 def test_keys_override_a_preset_at_any_depth(tmp_path):
     table = '[network]\npreset = "ethernet-25"\nranks_per_node = 2\n'
     table += "[network.inter_node]\nlatency = 1e-3\n"

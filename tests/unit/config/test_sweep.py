@@ -220,18 +220,6 @@ def test_duplicate_trials_are_dropped(study):
     assert len(study(optimizer="lr = [0.1, 0.1]").trials) == 1
 
 
-@pytest.mark.parametrize("own", [{"lr": 0.3}, {"momentum": 0.5}])
-def test_an_override_that_every_algorithm_replaces_gets_a_warning(capsys, own):
-    algorithms = [{"kind": "allreduce", "optimizer": {"lr": 0.2}}]
-    algorithms.append({"kind": "localsgd", "optimizer": own})
-    tables = {"study": {"ranks": 2, "budget": {"steps": 4}}, "algorithm": algorithms}
-    tables["problem"] = {"kind": "softmax"}
-    read_study(tables, ["optimizer.lr=0.7"])
-    assert ("set algorithm.optimizer.lr" in capsys.readouterr().err) == ("lr" in own)
-    trials = read_study(tables, ["algorithm.optimizer.lr=0.7"]).trials
-    assert {trial.optimizer.lr for trial in trials} == {0.7}
-
-
 def test_overrides_change_values_and_sweep_them(study):
     result = study(["study.ranks=8", "optimizer.lr=[0.1,0.2]"])
     assert swept_values(result, "ranks", "optimizer.lr") == [(8, 0.1), (8, 0.2)]

@@ -1,55 +1,118 @@
-"""The forms of a model that exceeds ``large_messages.parameters``."""
+"""The forms and the padding of a sweep whose model is not the digits' own."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from dsgd_bench.config import read_study
+from dsgd_bench.analysis.probe_checks import Timing
+from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.forms import LargeMessagesSpec
-from dsgd_bench.study import message_fit, plan
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import form_probes, message_fit, plan
+from dsgd_bench.study.reuse.stored_probes import StoredProbes
+from tests.support.paths import ROOT
 
-LIMIT = LargeMessagesSpec().parameters
-SWEEP = (
-    *("problem.hidden=[33]", "study.ranks=2", "forms.accumulation=[1]"),
-    'axes.algorithms=["sgp"]',
-)
+SWEEP = "problem.hidden=[33]", "study.ranks=2", 'axes.algorithms=["sgp"]'
+UNDISTURBED = 'axes.slowdowns=["none"]'
+SLOW_NODE = networks.NodeChanges(bandwidth=1e8)
 
 
-def read_sweep(monkeypatch, parameters, *changes):
-    problem = SimpleNamespace(dimension=parameters)
-    monkeypatch.setattr(plan, "build_problem", lambda _: problem)
-    return read_study("sweep", [*SWEEP, *changes])
+@pytest.fixture
+def read_sweep(monkeypatch):
+    def read(parameters, *changes):
+        problem = SimpleNamespace(dimension=parameters)
+        monkeypatch.setattr(plan, "build_problem", lambda _: problem)
+        return read_study("sweep", [*SWEEP, *changes])
+
+    return read
+
+
+def list_forms(study):
+    return [trial for trial in study.trials if trial.cell.addition == "form"]
 
 
 @pytest.mark.parametrize(
-    "changes",
+    ("parameters", "changes", "network", "has_forms"),
     [
-        ['axes.slowdowns=["none"]'],
-        ['axes.slowdowns=["2x", "delays"]'],
-        ["slowdown.kind=none"],
-        ["large_messages.parameters=0"],
-        ["compute.mode=measured", "large_messages.throttled=false"],
+        (40_000, ["network.inter_node.bandwidth=1e8"], ["ethernet-10"], True),
+        (40_000, ["network.inter_node.bandwidth=1e10"], ["ethernet-10"], False),
+        (40_000, [], ["ethernet-10", SLOW_NODE], True),
+        (40_000, [], ["ethernet-10"], False),
+        (2_000_000, [], ["ethernet-10"], True),
+        (5_000_000, ["compute.seconds=1.0"], ["ethernet-10"], False),
+        (40_000, [], [], True),
+        (40_000, ["compute.mode=measured"], [], True),
+        (2_000, ["compute.mode=measured"], [], False),
     ],
 )
-def test_a_large_model_gains_forms_without_large_messages(monkeypatch, changes):
-    study = read_sweep(monkeypatch, LIMIT + 1, *changes)
-    fitted = message_fit.fit_to_model(study)
+def test_the_forms_follow_the_models_own_transfer_time(
+    read_sweep, parameters, changes, network, has_forms
+):
+    study = read_sweep(parameters, UNDISTURBED, "compute.update=added", *changes)
+    fitted = message_fit.fit_to_model(study, *network)
 
-    before, after = (
-        {trial_id(x): x.cell for x in each.trials if not x.cell.table}
-        for each in (study, fitted)
-    )
-    assert before.items() <= after.items()
-    added = [x for x in fitted.trials if trial_id(x) in after.keys() - before.keys()]
-    assert {trial.cell.addition for trial in added} == {"form"}
-    for slowdown in {trial.slowdown.kind for trial in study.trials}:
-        kinds = {x.algorithm.kind for x in added if x.slowdown.kind == slowdown}
-        assert {"allreduce-bucketed", "osgp"} <= kinds
-    assert "also tries overlap" in message_fit.describe_change(fitted)
+    assert set(map(trial_id, study.trials)) <= set(map(trial_id, fitted.trials))
+    kinds = {trial.algorithm.kind for trial in list_forms(fitted)}
+    assert kinds == ({"allreduce-bucketed", "osgp"} if has_forms else set())
     assert message_fit.fit_to_model(fitted) is fitted
 
 
-def test_a_model_at_the_limit_gains_no_forms(monkeypatch):
-    study = read_sweep(monkeypatch, LIMIT, 'axes.slowdowns=["none"]')
-    assert message_fit.fit_to_model(study) is study
+def test_the_accumulation_outlasts_the_models_own_all_reduce(read_sweep):
+    study = read_sweep(400_000, UNDISTURBED, "network.inter_node.bandwidth=1e8")
+    forms = list_forms(message_fit.fit_to_model(study))
+    # 16 bits of this model take 64 ms, and a gradient 4 ms.
+    assert max(trial.compute.accumulation for trial in forms) in (16, 32)
+    assert {x.algorithm.settings.get("buckets") for x in forms} == {None, 8}
+
+
+@pytest.mark.parametrize(("seconds", "has_forms"), [(0.0009, False), (0.0011, True)])
+def test_probes_decide_on_unknown_links(
+    read_sweep, monkeypatch, tmp_path, seconds, has_forms
+):
+    def read_timing(_, probe):
+        gradient = 0.004 * probe.compute.accumulation
+        return Timing(gradient + seconds, gradient, 0.0, all_reduce=seconds)
+
+    monkeypatch.setattr(StoredProbes, "check", lambda *_: True)
+    monkeypatch.setattr(StoredProbes, "read_timing", read_timing)
+    study = message_fit.fit_to_model(read_sweep(40_000, UNDISTURBED))
+    chosen, _ = form_probes.choose_forms(study, Machine(), tmp_path, run=None)
+    assert len(list_forms(study)) == 2
+    assert len(list_forms(chosen)) == (2 if has_forms else 0)
+    assert len(chosen.trials) - len(list_forms(chosen)) == len(study.trials) - 2
+
+
+@pytest.mark.parametrize(("parameters", "sizes"), [(10**6, 2), (3 * 10**6, 1)])
+def test_a_built_in_model_is_padded_only_to_a_larger_size(
+    read_sweep, parameters, sizes
+):
+    fitted = message_fit.fit_to_model(read_sweep(parameters))
+    assert len({trial.compute.parameters for trial in fitted.trials}) == sizes
+    assert any(trial.cell.table == "large_messages" for trial in fitted.trials)
+
+
+@pytest.mark.parametrize(
+    ("changes", "size"), [([], 0), (["compute.parameters=900"], 900)]
+)
+def test_a_plug_in_problem_is_padded_only_on_request(changes, size):
+    problem = {"kind": f"{ROOT}/configs/own/my_problem.py:MyProblem", "batch": 2}
+    tables = read_study("sweep").tables | {"problem": problem}
+    study = read_study(tables, ["study.ranks=2", *changes])
+    assert {trial.compute.parameters for trial in study.trials} == {size}
+
+
+@pytest.mark.parametrize(
+    ("parameters", "changes", "profile", "rule"),
+    [
+        (40_000, [], None, "added"),
+        (40_000, ["compute.update=partly-included"], None, "partly-included"),
+        (40_000, [], "ethernet-10", "partly-included"),  # its updates take no time
+        (2_000, [], None, "partly-included"),
+    ],
+)
+def test_every_algorithm_pays_for_the_update_of_a_large_model(
+    read_sweep, parameters, changes, profile, rule
+):
+    study = read_sweep(parameters, UNDISTURBED, *changes)
+    fitted = message_fit.fit_to_model(study, profile)
+    assert {trial.compute.update for trial in fitted.trials} == {rule}

@@ -183,11 +183,13 @@ def test_bad_size_is_rejected_before_any_trial(changes, message, monkeypatch):
         plan.check(read_study(TABLES, changes), Machine())
 
 
-def test_plugin_gets_a_warning():
-    changes = {"algorithm.kind": f"{ROOT}/configs/own/my_sgd.py:my_sgd"}
-    assert not plan.data_assumptions(read_study(TABLES, changes))
-    (warning,) = plan.data_assumptions(read_study(TABLES, changes | BALLAST))
-    assert "wrong if it compresses" in warning
+def test_a_plugin_is_padded_only_if_it_is_elementwise(tmp_path):
+    declared, silent = ROOT / "configs/own/my_sgd.py", tmp_path / "my_sgd.py"
+    silent.write_text(declared.read_text().replace("elementwise=True,", ""))
+    study = read_study(TABLES, BALLAST | {"algorithm.kind": f"{declared}:my_sgd"})
+    assert {trial.compute.parameters for trial in study.trials} == {PARAMETERS}
+    with pytest.raises(ConfigError, match="does not declare Facts"):
+        read_study(TABLES, BALLAST | {"algorithm.kind": f"{silent}:my_sgd"})
 
 
 @pytest.mark.parametrize(

@@ -161,6 +161,13 @@ def test_the_rate_of_one_algorithm_is_not_raised():
     assert {scale_optimizer(trial, 4).lr for trial in study.trials} == {0.01}
 
 
+@pytest.mark.parametrize("key", ["optimizer.lr", "algorithm.optimizer.lr"])
+def test_either_key_scales_the_adam_rate_of_all_reduce_by_the_square_root(key):
+    changes = "optimizer.kind=adamw", "algorithm.kind=allreduce", "study.ranks=2"
+    trials = read_study("sweep", [*changes, f"{key}=0.01"]).trials
+    assert {scale_optimizer(trial, 2).lr for trial in trials} == {0.005}
+
+
 @pytest.mark.usefixtures("pilots")
 @pytest.mark.parametrize(("width", "sizes"), [(4, {0, 2000}), (900, {0})])
 def test_large_messages_are_never_smaller_than_the_model(width, sizes):
