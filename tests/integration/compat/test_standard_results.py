@@ -7,6 +7,7 @@ from pathlib import Path
 
 import h5py
 import pytest
+from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch
@@ -122,7 +123,10 @@ def test_stored_trials_keep_their_ids_after_their_data_have_moved(
         study = db.read_study(f"{name}.toml", {f"problem.{key}": moved})
         study = networks.with_simulated_network(study)
         (trial,) = adoption.adopt(study, Path("results")).trials
-        assert Path("results", name, trial_id(trial), "READY").exists()
+        # The table's stored trial has its row numbers as a feature.
+        inputs = tuple(structs.replace(file, reading=0) for file in trial.inputs)
+        stored = structs.replace(trial, inputs=inputs)
+        assert Path("results", name, trial_id(stored), "READY").exists()
 
 
 @pytest.mark.parametrize("name", ["simulated", "measured"])
