@@ -35,6 +35,7 @@ from dsgd_bench.config.cells import form_choice, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.message_fit import fit_to_model
 from dsgd_bench.study.pilot.baseline import search_rate
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.setup import PilotSetup
@@ -78,6 +79,13 @@ when = [{ slowdown.kind = "constant" }, { algorithm.kind = "independent" }]
 reason = "they decide no lead"
 """
 
+PADDED = f"""
+[conditions."{LARGE}"]
+compute = {{ parameters = 2_560_000, seconds = 0.0087 }}
+slowdown.links.bandwidth = 2.5e9
+"""
+"""The sweep's fifth condition for the workload, which is padded only on request."""
+
 SEARCH_SEEDS = range(500, 508)
 TORCH_SEEDS, TORCH_SEARCH_SEEDS = CHECKING_SEEDS[:7], SEARCH_SEEDS[:2]
 """PyTorch's runs cannot be stacked, so they get fewer seeds."""
@@ -99,12 +107,15 @@ def write_study(name: str, packages: Path, path: Path) -> None:
         lines = 'kind = "torch"\nworkload = "model.py:make"\n'
         text = re.sub(r'kind = "mlp".*?(?=batch =)', lines, text, flags=re.DOTALL)
         text = re.sub(r"\n\[optimizer\].*", '\n[optimizer]\nkind = "adamw"', text)
+        text = text.replace("parameters = 2_560_000", "parameters = 0") + PADDED
     path.write_text(text + OTHER_CONDITIONS)
 
 
 def read_answer(path: Path) -> dict[str, Verdict]:
     """Run the user's command, and return the verdict of each condition."""
     options = [f"--set={item}" for item in (*OVERRIDES, "measure.stop_at_target=true")]
+    if path.stem == "pytorch":
+        options.append("--gradient-time=4ms")
     command = ["dsgd-bench", "simulate", path.name, "-j1", *options]
     with path.with_suffix(".txt").open("w") as log:
         process = subprocess.run(command, cwd=path.parent, stdout=log, check=False)
@@ -168,7 +179,8 @@ def compare_rows(path: Path) -> Iterator[Record]:
     probed = read_answer(path)[LARGE].rows
     accumulations = {x.trial.algorithm: x.trial.accumulation for x in probed}
     simulations = Simulations(path.parent / "simulations")
-    study = calibrate(read_study(path, OVERRIDES), PilotSetup(path.parent / "results"))
+    study = fit_to_model(read_study(path, OVERRIDES), networks.DEFAULT_PRESET)
+    study = calibrate(study, PilotSetup(path.parent / "results"))
     piloted, rows = resolve.read_searches(study.tables), defaultdict(list)
 
     def predict_seconds(form: Trial) -> float:

@@ -33,6 +33,7 @@ from dsgd_bench.spec.trial import (
     ShardsSpec,
     Trial,
 )
+from dsgd_bench.study.message_fit import fit_to_model
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked.problem import RunSettings
@@ -105,7 +106,7 @@ def name_condition(trial: Trial) -> str:
 def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
     """Yield the sweep's trials; of another variant, those that can decide a lead."""
     changes = ["study.ranks=8", "large_messages.throttled=true", *VARIANTS[variant]]
-    study = read_study("sweep", changes)
+    study = fit_to_model(read_study("sweep", changes), networks.DEFAULT_PRESET)
     study = calibrate(study, PilotSetup(folder, announce=print))
     for trial in networks.with_simulated_network(study).trials:
         facts, condition = ALGORITHMS[trial.algorithm.kind], name_condition(trial)

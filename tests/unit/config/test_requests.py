@@ -164,10 +164,10 @@ def test_a_selection_of_sizes_names_what_it_leaves_out():
     assert list_left_out(study) == {"5 ranks", "slow GPUs"}
 
 
-def test_a_key_changes_the_default_network_but_not_a_written_one():
+def test_a_key_changes_the_default_network_but_not_written_links():
     (default, written) = (
         read_study(STUDY | tables, {"network.model": "ports"}).trials[0].network
-        for tables in ({}, {"network": {}})
+        for tables in ({}, {"network": {"inter_node": {"latency": 1e-5}}})
     )
     assert (default.model, default.inter_node.bandwidth) == ("ports", 10e9)
     assert (written.model, written.inter_node.bandwidth) == ("ports", 0)

@@ -6,7 +6,6 @@ import pytest
 
 from dsgd_bench.analysis.probe_checks import Timing
 from dsgd_bench.config import networks, read_study
-from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import form_probes, message_fit, plan
 from dsgd_bench.study.reuse.stored_probes import StoredProbes
@@ -48,10 +47,10 @@ def list_forms(study):
 def test_the_forms_follow_the_models_own_transfer_time(
     read_sweep, parameters, changes, network, has_forms
 ):
-    study = read_sweep(parameters, UNDISTURBED, "compute.update=added", *changes)
+    study = read_sweep(parameters, UNDISTURBED, *changes)
     fitted = message_fit.fit_to_model(study, *network)
 
-    assert set(map(trial_id, study.trials)) <= set(map(trial_id, fitted.trials))
+    assert len(fitted.trials) - len(list_forms(fitted)) == len(study.trials)
     kinds = {trial.algorithm.kind for trial in list_forms(fitted)}
     assert kinds == ({"allreduce-bucketed", "osgp"} if has_forms else set())
     assert message_fit.fit_to_model(fitted) is fitted

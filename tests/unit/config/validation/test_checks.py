@@ -335,8 +335,8 @@ def test_algorithm_with_own_momentum_rejects_optimizer_momentum(
 
 def test_momentum_can_be_disabled_for_one_algorithm(algorithm_study):
     """This is the remedy that the error message suggests."""
-    alone = "optimizer = { momentum = 0 }"
-    trial = algorithm_study("pushed", alone, more=["optimizer.momentum=0.9"])
+    changes = ["optimizer.momentum=0.9", "algorithm.optimizer.momentum=0"]
+    trial = algorithm_study("pushed", more=changes)
     assert trial.optimizer.momentum == 0
 
 

@@ -19,8 +19,8 @@ from tests.support.studies.network_studies import read
         ("ranks_per_node = 0", "network.ranks_per_node"),
         ("preset = { a = 1 }", "network.preset is"),
         ("staging.host_rate = 1e9", "network.staging.host_rate needs a bus"),
-        ("cpu_rate = 1e9", "network.cpu_rate has no effect when network.model is"),
-        ("duplex = 1.5", "network.duplex has no effect when network.model is"),
+        ('model = "ports"\ncpu_rate = 1e9', "network.cpu_rate has no effect when"),
+        ('model = "ports"\nduplex = 1.5', "network.duplex has no effect when"),
         ("update = { busy_rate = 1e9 }", "needs network.update.rate"),
         (
             "inter_node.operations.get.bandwidth = -1",
@@ -45,7 +45,7 @@ from tests.support.studies.network_studies import read
             "contains 2-3, but both ranks are on one simulated node",
         ),
         (
-            'model = "flows"\ntopology = { kind = "fat-tree" }',
+            'inter_node.bandwidth = 0\nmodel = "flows"\ntopology.kind = "fat-tree"',
             "needs the NIC bandwidth",
         ),
     ],
