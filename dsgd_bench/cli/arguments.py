@@ -88,6 +88,7 @@ def add_study_arguments(
         nodes_of=nodes_of,
         rank_nodes=(),
         gather_gpus=tuple,
+        gather_places=tuple,
         fitted_sizes=(),
         pilot_seconds=0.0,
         shorthands={},

@@ -91,12 +91,19 @@ def _complete_pilot(
 
     is_first = True
     while True:
-        with getattr(arguments, "long_wait", nullcontext)():
-            found = first_rank.read_once(partial(read_once, is_first=is_first))
+        try:
+            with getattr(arguments, "long_wait", nullcontext)():
+                found = first_rank.read_once(partial(read_once, is_first=is_first))
+        except login_node.JobDueError as due:
+            arguments.due_ranks = due.ranks
+            return _forecast(study, setup)
         if not isinstance(found, RunsDueError):
             return found
         if not arguments.rank_nodes:
-            arguments.due_ranks = found.runs.trials[0].mpi_ranks
+            # The searches of --tune follow in the same job.
+            tunes = getattr(arguments, "tune", False)
+            runs = study.trials if tunes else found.runs.trials[:1]
+            arguments.due_ranks = max(trial.mpi_ranks for trial in runs)
             return _forecast(study, setup)
         if first_rank.is_first():
             setup.announce(stored_runs.describe_round(found.runs, found.folder))

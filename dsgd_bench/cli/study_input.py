@@ -128,8 +128,10 @@ def describe_site(arguments: argparse.Namespace) -> "Site":
         arguments.nodes_of,
         arguments.rank_nodes,
         arguments.gather_gpus,
+        arguments.gather_places,
         getattr(arguments, "profile", None),
         NodeChanges(arguments.node_gpus, arguments.node_bandwidth),
+        trains=getattr(arguments, "trains", False),
     )
 
 
@@ -150,7 +152,7 @@ def _prepare_study(
         describe_site(arguments),
         calibrate,
         fits_job=fit_job and not selects,
-        fits_gpus=not selects,
+        fits_hardware=not selects,
         is_fitted="submitted_study" in arguments,
     )
     for key in ("ranks", "nodes") if study.tables else ():

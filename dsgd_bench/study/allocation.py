@@ -31,7 +31,7 @@ SRUN_LAYOUT_OPTIONS = (
 """Prefixes of further options with which ``srun`` is told where its tasks go."""
 
 _TASK_COUNT = re.compile(r"([1-9][0-9]{0,5})(?:\(x([1-9][0-9]{0,5})\))?")
-"""An item of Slurm's list of tasks per node, such as "4" or "4(x16)"."""
+"""An item of Slurm's list of tasks or CPUs per node, such as "4" or "4(x16)"."""
 
 
 def find_allocation(machine: Machine) -> tuple[int, ...]:
@@ -61,8 +61,17 @@ def requested_tasks() -> tuple[int, ...]:
     job = job_env.job_variables()
     if not any(map(os.environ.get, job.requested_tasks)):
         return ()
+    return _read_counts(job.tasks_per_node)
+
+
+def list_job_cpus() -> tuple[int, ...]:
+    """Return the CPUs on each node of the enclosing Slurm job; empty if unknown."""
+    return _read_counts("SLURM_JOB_CPUS_PER_NODE")
+
+
+def _read_counts(variable: str) -> tuple[int, ...]:
     sizes: list[int] = []
-    for item in os.environ.get(job.tasks_per_node, "").split(","):
+    for item in os.environ.get(variable, "").split(","):
         if not (match := _TASK_COUNT.fullmatch(item)):
             return ()
         sizes += [int(match[1])] * int(match[2] or 1)

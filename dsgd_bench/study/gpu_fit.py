@@ -1,4 +1,4 @@
-"""The sizes of a study at which every rank has a GPU of its own."""
+"""The number of ranks that can have a GPU of their own."""
 
 import math
 from collections.abc import Sequence
@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from dsgd_bench.arrays import cuda_environment
 from dsgd_bench.batch import launcher_hosts
 from dsgd_bench.batch.slurm import gpus as slurm_gpus
-from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
@@ -16,9 +15,6 @@ from dsgd_bench.study import allocation
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
-
-SWEEPS = ("sweep", "sweep-large")
-"""The shipped studies whose sizes follow the number of GPUs."""
 
 
 class GpuLimit(NamedTuple):
@@ -120,36 +116,6 @@ def _find_limit_of_hosts(machine: Machine, gpus: int) -> GpuLimit | None:
             return GpuLimit(gpus, ranks, remedy if max(spread) <= gpus else "")
         ranks += 1
     return None
-
-
-def is_shipped_sweep(study: Study) -> bool:
-    """Return whether a study's file is one of `SWEEPS`, which no user has written."""
-    return study.path.stem in SWEEPS and shipped.is_shipped_study(study.path)
-
-
-def fit_sizes(study: Study, limit: GpuLimit | None) -> tuple[list[int], str]:
-    """Return the sizes for a sweep that measures on GPUs, and the reason for them.
-
-    Both are empty if the sizes stay: if all fit, or no two ranks can have their own.
-    """
-    if not limit or limit.ranks < 2:
-        return [], ""
-    if not all(map(allocation.needs_own_gpus, study.trials)):
-        return [], ""
-    trials = [*study.trials, *(trial for trial, _ in study.excluded)]
-    sizes = sorted({trial.mpi_ranks for trial in trials})
-    skipped = [str(size) for size in sizes if size > limit.ranks]
-    if not skipped:
-        return [], ""
-    fitting = [size for size in sizes if size <= limit.ranks] or [int(limit.ranks)]
-    reason = (
-        f"the trials on {join_names(skipped)} ranks are skipped, because only "
-        f"{limit.ranks} ranks can have a GPU of their own; every condition runs on "
-        f"{fitting[-1]}"
-    )
-    if limit.remedy:
-        reason += f"; to use further nodes, {limit.remedy}"
-    return fitting, reason
 
 
 def describe_sharing(study: Study, limit: GpuLimit | None) -> str:

@@ -11,12 +11,20 @@ from dsgd_bench.config import networks, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, problem_parts, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
+from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, batch_fit, gpu_fit, message_fit, requested_gpus
+from dsgd_bench.study import (
+    allocation,
+    batch_fit,
+    gpu_fit,
+    message_fit,
+    requested_gpus,
+    size_fit,
+)
 
 Pilot = Callable[[Study, Machine], Study]
 """A function that returns a study with its pilot's choices."""
@@ -35,20 +43,24 @@ class Site:
         new job on the ``machine``, or of a simulated ``network``.
     rank_nodes : sequence of str
         The node of each rank, inside an MPI job.
-    gather_gpus : callable
-        Returns the GPU of each rank, inside an MPI job; collective.
+    gather_gpus, gather_places : callable
+        Return the GPU and the cores of each rank, inside an MPI job; collective.
     profile : str or None
         The preset or machine profile of a simulated network.
     node : NodeChanges
         The changes to that network's nodes.
+    trains : bool
+        Whether the command runs or submits the study, unlike ``plan`` or ``status``.
     """
 
     machine: Machine
     nodes_of: Literal["job", "machine", "network"] = "job"
     rank_nodes: Sequence[str] = ()
     gather_gpus: Callable[[], Sequence[str]] = tuple
+    gather_places: Callable[[], Sequence[LocalPlacement]] = tuple
     profile: str | None = None
     node: networks.NodeChanges = networks.SAME_NODES
+    trains: bool = True
 
 
 def prepare_study(
@@ -57,15 +69,15 @@ def prepare_study(
     pilot: Pilot,
     *,
     fits_job: bool = False,
-    fits_gpus: bool = True,
+    fits_hardware: bool = True,
     is_fitted: bool = False,
 ) -> Study:
     """Return a study with its sizes, device, pilot's choices, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
-    `fits_gpus`, so are a shipped sweep's default sizes at which ranks would share GPUs,
-    and under ``forms.contenders`` all but the largest of them. A study that
-    `is_fitted` keeps its sizes and its device, as in the job of its pilot.
+    `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
+    would share GPUs or cores, and under ``forms.contenders`` all but the largest size.
+    A study that `is_fitted` keeps its sizes and its device, as in the job of its pilot.
     Inside an MPI job, this is collective.
 
     Raises
@@ -81,12 +93,15 @@ def prepare_study(
 
     # The pilot runs on the study's device, for its sizes and forms.
     if is_measured and not is_fitted:
+        if site.trains:
+            is_new_job = site.nodes_of == "machine"
+            requested_gpus.check_job_uses_gpus(study, machine, is_new_job=is_new_job)
         study = requested_gpus.measure_on_gpus(study, machine)
-        if fits_gpus:
-            study = _fit_to_gpus(study, site, machine)
+        if fits_hardware:
+            study = _fit_to_hardware(study, site, machine)
         if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
             study = allocation.fit_groups(study, machine)
-    if fits_gpus:
+    if fits_hardware:
         study = _keep_contenders_size(study)
     study = _fit_to_problem(study, site)
     if problem_parts.list_unpiloted(study):
@@ -153,11 +168,21 @@ def _skip_oversized(study: Study, site: Site) -> Study:
     return requests.with_omissions(fitted, subjects, reason)
 
 
-def _fit_to_gpus(study: Study, site: Site, machine: Machine) -> Study:
-    is_default = gpu_fit.is_shipped_sweep(study) and not study.has_named_sizes
-    if not (is_default and gpu_fit.uses_gpus(study)):
+def _fit_to_hardware(study: Study, site: Site, machine: Machine) -> Study:
+    if not size_fit.has_open_sizes(study):
         return study
-    sizes, reason = gpu_fit.fit_sizes(study, _find_gpu_limit(study, site, machine))
+    if gpu_fit.uses_gpus(study):
+        limit = _find_gpu_limit(study, site, machine)
+        if not limit or limit.ranks < size_fit.MIN_RANKS:  # a warning follows
+            return study
+        sizes, reason = size_fit.fit_sizes(study, limit.ranks, "a GPU")
+        if limit.remedy:
+            reason += f"; to use further nodes, {limit.remedy}"
+    else:
+        ranks = _count_ranks_with_cores(study, site)
+        if ranks is None:
+            return study
+        sizes, reason = size_fit.fit_sizes(study, ranks, "cores")
     if not sizes:
         return study
     _announce(reason)
@@ -187,6 +212,13 @@ def _find_gpu_limit(
         return gpu_fit.find_limit_in_job(site.rank_nodes, site.gather_gpus())
     is_new_job = site.nodes_of == "machine"
     return gpu_fit.find_limit(study.trials[0], machine, is_new_job=is_new_job)
+
+
+def _count_ranks_with_cores(study: Study, site: Site) -> int | None:
+    if site.rank_nodes:
+        return size_fit.count_ranks_in_job(site.gather_places())
+    trial, is_new_job = study.trials[0], site.nodes_of == "machine"
+    return size_fit.count_launched_ranks(trial, site.machine, is_new_job=is_new_job)
 
 
 def _announce(message: str) -> None:

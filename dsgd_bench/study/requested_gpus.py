@@ -8,6 +8,7 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import allocated_gpus, gpus
 from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.cells import protocols
+from dsgd_bench.config.standard.benchmark import BENCHMARK
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment, job_gpus
 from dsgd_bench.io import printing
@@ -59,9 +60,7 @@ def measure_on_gpus(study: Study, machine: Machine) -> Study:
     They are those that the machine file requests from Slurm, or else those of the
     enclosing job or of this host.
     """
-    tables = sweep.alternatives(study.tables.get("compute", {}))
-    is_open = all(x.get("mode") == "measured" and "device" not in x for x in tables)
-    if not (is_open and protocols.find(study.tables)):
+    if _names_device(study) or not _is_measured_sweep(study):
         return study
     if machine.slurm and not environment.launcher_world_size():
         has_gpus = gpus.count_per_node(machine.slurm) > 0
@@ -82,6 +81,57 @@ def measure_on_gpus(study: Study, machine: Machine) -> Study:
     return _move_to_gpus(study)
 
 
+def check_job_uses_gpus(study: Study, machine: Machine, *, is_new_job: bool) -> None:
+    """Reject a workload or a measured sweep that would leave its job's GPUs idle.
+
+    Raises
+    ------
+    ConfigError
+        If the study would train on CPUs, although it does not ask for them.
+    """
+    problems = sweep.alternatives(study.tables.get("problem", {}))
+    has_workload = any(table.get("workload") for table in problems)
+    if _names_device(study) or not (has_workload or _is_measured_sweep(study)):
+        return
+    has_gpus = not is_new_job and allocated_gpus.are_allocated()
+    if machine.slurm and not environment.launcher_world_size():
+        has_gpus |= gpus.count_per_node(machine.slurm) > 0
+    if not has_gpus:
+        return
+
+    if missing := _find_missing_library(study):
+        remedy = f"the GPUs need {missing}"
+    elif BENCHMARK in study.tables or _moves_to_gpus(study, machine):
+        return
+    elif any(trial.compute.mode == "emulated" for trial in study.trials):
+        remedy = (
+            "to measure the gradients on the GPUs, remove --gradient-time; to pad them "
+            "there to that time, add --set compute.device=cuda"
+        )
+    else:
+        remedy = "add --set compute.device=cuda"
+    raise ConfigError(
+        f"the job holds GPUs, but the study would train on CPUs: {remedy}. If you mean "
+        "the CPUs, add --set compute.device=cpu"
+    )
+
+
+def _moves_to_gpus(study: Study, machine: Machine) -> bool:
+    moved = use_job_gpus(measure_on_gpus(study, machine), machine)
+    return all(trial.compute.device == "cuda" for trial in moved.trials)
+
+
+def _names_device(study: Study) -> bool:
+    tables = sweep.alternatives(study.tables.get("compute", {}))
+    return any("device" in table for table in tables)
+
+
+def _is_measured_sweep(study: Study) -> bool:
+    tables = sweep.alternatives(study.tables.get("compute", {}))
+    is_measured = all(table.get("mode") == "measured" for table in tables)
+    return is_measured and bool(protocols.find(study.tables))
+
+
 def _find_missing_library(study: Study) -> str:
     if not cuda_environment.has_cupy():
         return f"CuPy: {format_install_command()}"
@@ -99,8 +149,7 @@ def _move_to_gpus(study: Study) -> Study:
 
 
 def _leaves_device_open(study: Study) -> bool:
-    tables = sweep.alternatives(study.tables.get("compute", {}))
-    if not study.tables or any("device" in table for table in tables):
+    if not study.tables or _names_device(study):
         return False
     return all(trial.compute.parameters and not trial.network for trial in study.trials)
 

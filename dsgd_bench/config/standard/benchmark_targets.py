@@ -61,11 +61,6 @@ def for_machine(study: Study, machine: Machine) -> Study:
         return _for_enclosing_job(study)
     uses_gpus = gpus.count_per_node(machine.slurm) > 0
     if uses_gpus and not cuda_environment.has_cupy():
-        if study.tables.get("problem", {}).get("workload"):
-            raise ConfigError(
-                "the job requests GPUs, but without CuPy the workload would run on"
-                f" CPUs: {format_install_command()}, or add --set compute.device=cpu"
-            )
         benchmark.warn_of_unused_gpus(f"it needs CuPy: {format_install_command()}")
         uses_gpus = False
     return read_study(study, {"compute.device": "cuda" if uses_gpus else "cpu"})

@@ -132,6 +132,15 @@ def test_job_continues_after_being_suspended_as_a_whole(dsgd_bench):
     assert running.returncode == 0, errors
 
 
+@pytest.mark.slow
+def test_a_slow_set_up_on_one_rank_is_no_hang(dsgd_bench):
+    machine = dsgd_bench.machine("watchdog = 5.0\n")
+    slow = inject(".*:sleep:loaded:1")
+    process = dsgd_bench("run", dsgd_bench.study(), "--machine", machine, **slow)
+    assert process.returncode == 0, process.stderr
+    assert list_faults(dsgd_bench.folder) == ["adpsgd"]
+
+
 TRIAL_FILES = ("ERROR", "STOPPED", "job.json", "log.txt", "rank-0000.h5", "READY")
 
 

@@ -4,6 +4,7 @@ Python imports this module at start-up if its folder is on PYTHONPATH. DSGD_TEST
 has words ``KINDS:HOW:WHEN:RANK``, where KINDS is a regular expression and RANK may be
 ``all``. HOW is a key of `FAULTS`, and WHEN is one of these points:
 
+- ``loaded``: the end of building the problem;
 - ``setup``, ``step`` or ``cleanup`` of the generator, or ``step-N`` of the process;
 - ``slowed``: a step of a trial with a slowdown;
 - ``confirming``: the set-up of a trial with accumulation;
@@ -64,6 +65,7 @@ FAULTS = {
     "kill": lambda: os.kill(os.getpid(), signal.SIGKILL),
     "suspend": lambda: os.kill(os.getpid(), signal.SIGSTOP),
     "wait": wait_for_test,
+    "sleep": lambda: time.sleep(10),
     "hang": lambda: time.sleep(3600),
     "hang-in-c": lambda: ctypes.PyDLL(None).sleep(3600),  # it keeps the GIL
 }
@@ -145,6 +147,17 @@ def patch_classifier(module):
         module.Classifier.gradient = faulty_gradient
 
 
+def patch_runtime(module):
+    build = module.MpiRuntime.__init__
+
+    def build_faulty(*arguments, **options):
+        build(*arguments, **options)
+        reach("loaded")
+
+    if ":loaded:" in os.environ["DSGD_TEST_FAULTS"]:
+        module.MpiRuntime.__init__ = build_faulty
+
+
 def patch_fabric(module):
     def make_faulty(method):
         def faulty_method(fabric, *arguments, **options):
@@ -169,6 +182,7 @@ PATCHES = {
     "dsgd_bench.study.standard.confirmation": patch_confirmation,
     "dsgd_bench.study.ranks.rank_process": patch_trial,
     "dsgd_bench.problems.classifier": patch_classifier,
+    "dsgd_bench.trial.runtime": patch_runtime,
     "dsgd_bench.fabric.mpi.fabric": patch_fabric,
 }
 

@@ -1,7 +1,5 @@
-"""The job that `submit` proposes for a long pilot or search."""
+"""The job that `submit` queues for a long pilot or search."""
 
-import shlex
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,6 +9,7 @@ from dsgd_bench.batch.slurm.options import find_value, variables_to_hide
 from dsgd_bench.cli import login_node
 from dsgd_bench.cli.dispatch import main
 from dsgd_bench.errors import ConfigError
+from tests.support.processes.fake_slurm import install_fake_slurm, read_job_command
 
 STUDY = """
 problem = { kind = "mlp", data = "digits", hidden = [4], batch = 2 }
@@ -40,7 +39,7 @@ MEASURED = "--set=compute.mode=measured", "--set=compute.seconds=0"
 @pytest.mark.parametrize(
     ("options", "message", "nodes"),
     [
-        ([PILOT], "the pilot would take about", 1),
+        ([PILOT], "the pilot takes about", 1),
         (["--tune"], "searching in the simulator", 1),
         (["--tune", MPI], "searching on MPI", 3),
         (["--tune", *MEASURED], "the study needs a GPU", 3),
@@ -49,19 +48,16 @@ MEASURED = "--set=compute.mode=measured", "--set=compute.seconds=0"
 def test_the_job_comes_from_the_template_and_holds_its_runs(
     options, message, nodes, tmp_path, monkeypatch, capsys
 ):
-    monkeypatch.chdir(tmp_path)
+    slurm = install_fake_slurm(tmp_path, monkeypatch)
     monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
-    Path("my study.toml").write_text(STUDY)
-    Path("site.toml").write_text(MACHINE)
-    words = ["submit", "my study.toml", "--machine", "site.toml", *options]
-    assert main(words) == 2
-    error = " ".join(capsys.readouterr().err.split())
-    assert message in error
+    Path("study.toml").write_text(STUDY)
+    Path("machine.toml").write_text(MACHINE)
+    assert slurm.submit(*options) == 0
+    assert message in " ".join(capsys.readouterr().err.split())
 
-    _, path = shlex.split(error[error.index("sbatch ") :])
-    subprocess.run(["bash", "-n", path], check=True)
-    script = Path(path).read_text()
-    assert f"-m dsgd_bench {shlex.join(words)}    &\n" in script
+    (folder,) = slurm.records()
+    script = (folder / "job.sh").read_text()
+    assert ("--tune" in read_job_command(folder)) == ("--tune" in options)
     assert "module load site-mpi" in script
     assert "export SITE_READY=yes" in script
     assert find_value(script, "--ntasks") == str(2 * nodes)
@@ -81,3 +77,23 @@ def test_a_sites_own_template_gets_the_command():
 def test_submitted_jobs_do_not_inherit_the_end_of_the_submitting_job(monkeypatch):
     monkeypatch.setenv("SLURM_JOB_END_TIME", "1")
     assert "SLURM_JOB_END_TIME" in variables_to_hide("#!/bin/bash\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[PILOT], ["--tune", "--set=tune.trials=2"]])
+def test_the_job_does_the_work_as_submitted_and_queues_the_trials(
+    options, tmp_path, monkeypatch
+):
+    slurm = install_fake_slurm(tmp_path, monkeypatch)
+    monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
+    Path("study.toml").write_text(STUDY)
+    changes = "--set=study.nodes=1", "--set=compute.device=cpu"
+    assert slurm.submit(*options, *changes) == 0
+    (folder,) = slurm.records()
+    Path("study.toml").unlink()
+
+    monkeypatch.setenv("SLURM_JOB_ID", "101")
+    assert main(read_job_command(folder)) == 0
+    (listed,) = filter(None, map(Path.read_text, Path().rglob("jobs/*/trials.txt")))
+    assert "sgp" in listed.lower()
+    assert slurm.sbatch_calls() == 2

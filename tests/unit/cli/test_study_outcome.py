@@ -135,6 +135,9 @@ def test_a_job_that_is_stopped_prints_no_result_line(tmp_path, capsys):
     assert code == exit_codes.STOPPED
     assert "DSGD_BENCH_RESULT" not in out
 
+    outcome.finished, outcome.skipped = [], []  # as during the searches
+    assert "FOM" not in report_outcome(capsys, folder, outcome)[1]
+
 
 def test_last_line_is_fail_if_the_report_cannot_be_written(tmp_path, capsys):
     folder = save_earlier_run(tmp_path / "toy", Machine())

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec import structs
 
-from dsgd_bench.config import read_machine, read_study
+from dsgd_bench.config import read_machine
 from dsgd_bench.study import gpu_fit
 from dsgd_bench.study.gpu_fit import GpuLimit
 from tests.support.paths import ROOT
@@ -30,21 +30,6 @@ def test_the_ranks_of_a_node_take_its_gpus_in_turn(rank, gpu, monkeypatch):
     monkeypatch.setattr(gpu_fit, "list_visible_gpus", lambda: ["x", "y"])
     fabric = SimpleNamespace(rank=rank, nodes=lambda: [*"ababa"], gather=lambda x: [x])
     assert gpu_fit.gather_gpus(fabric) == [gpu]
-
-
-@pytest.fixture(scope="module")
-def measured_study():
-    changes = {"study.ranks": [3, 4, 8], "algorithm": {"kind": "sgp"}}
-    changes |= {"compute": {"mode": "measured", "device": "cuda"}}
-    return read_study("smoke", changes)
-
-
-@pytest.mark.parametrize(
-    ("limit", "sizes"),
-    [(1, []), (2, [2]), (3, [3]), (4, [3, 4]), (7, [3, 4]), (8, []), (math.inf, [])],
-)
-def test_only_the_sizes_above_the_limit_are_replaced(measured_study, limit, sizes):
-    assert gpu_fit.fit_sizes(measured_study, GpuLimit(4, limit))[0] == sizes
 
 
 @pytest.mark.parametrize(("ranks_per_node", "ranks"), [(4, math.inf), (5, 4)])
