@@ -100,10 +100,7 @@ def _is_folded(study: StudyReport) -> bool:
 
 def _warning_texts(study: StudyReport) -> list[str]:
     """Return the warnings of a study, except those that its opening has."""
-    stated = {verdict.NO_COMMUNICATION}
-    if _is_folded(study):
-        stated.add("few-repeats")
-    return [warning.text for warning in study.warnings if warning.kind not in stated]
+    return [x.text for x in study.warnings if x.kind != verdict.NO_COMMUNICATION]
 
 
 def _alert_texts(study: StudyReport) -> list[str]:

@@ -3,9 +3,11 @@
 from typing import Any
 
 import msgspec
+from msgspec import structs
 
 from dsgd_bench import report
 from dsgd_bench.host.placement import LocalPlacement, combine_placements
+from dsgd_bench.spec.trial import ComputeSpec
 from tests.support.runs import synthetic
 
 
@@ -20,7 +22,8 @@ def placements(*cores: str) -> Any:
 
 def study_with_provenance(tmp_path, **provenance):
     """Return the report's only study, of one toy run with this provenance."""
-    toy = synthetic.make_trace(synthetic.make_trial(ranks=4))
+    trial = structs.replace(synthetic.make_trial(ranks=4), compute=ComputeSpec())
+    toy = synthetic.make_trace(trial)
     toy.provenance = {**synthetic.PROVENANCE, **provenance}
     synthetic.save(toy, tmp_path / "toy")
     (result,) = report.read_report(tmp_path / "toy").studies

@@ -187,8 +187,7 @@ def test_page_is_self_contained_and_shows_all_warnings(written):
     assert "src=" in text
     assert text.count(' src="data:image/svg+xml;base64,') == 6
     for warning in result.studies[0].warnings:
-        if warning.kind != "few-repeats":  # the answer says it
-            assert warning.text.split("'")[0][:60] in text
+        assert warning.text.split("'")[0][:60] in text
     assert text.count("<dt>Next") == 1
 
 

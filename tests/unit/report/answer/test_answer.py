@@ -535,7 +535,6 @@ def test_the_default_answer_decides_both_speedups_in_36_lines():
     # These times ignore the stragglers, and so the predictions of the papers.
     study = replace(report_pages.make_study(runs), answers=())
     text = "\n".join(brief.render([study], 80))
-    assert "8 ranks on 2 cores" in text
     lines = text.partition("\n! ")[0].splitlines()
     assert len(lines) + len(["page", "command"]) <= 36, text
     assert max(map(len, text.splitlines())) <= 80

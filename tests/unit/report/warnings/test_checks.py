@@ -218,13 +218,12 @@ def test_warns_about_missing_rma_progress(
         assert remedy in text
 
 
-def test_warns_about_oversubscription_and_divergence(tmp_path):
+def test_warns_about_divergence(tmp_path):
     toy = synthetic.make_trace(synthetic.make_trial())
     toy.status = "diverged"
-    toy.provenance = {**synthetic.PROVENANCE, "oversubscribed": True}
     synthetic.save(toy, tmp_path / "hot")
     result = report.read_report(tmp_path / "hot")
-    assert {"oversubscribed", "diverged", "few-repeats"} <= warning_kinds(result)
+    assert "diverged" in warning_kinds(result)
 
 
 def test_warns_about_resumed_runs(tmp_path):

@@ -45,12 +45,6 @@ def with_origin(runs, **provenance):
     return change(runs, provenance=provenance, origin=RunEnvironment.of(provenance))
 
 
-@pytest.mark.parametrize(("runs", "warns"), [(5, True), (6, False)])
-def test_an_interval_needs_six_runs_of_every_row(runs, warns):
-    rows = make_runs("sgp", *[1.0] * runs), make_runs("allreduce", *[1.0] * 7)
-    assert read_numbers(warn("few-repeats", *rows))[:1] == ([5] if warns else [])
-
-
 @pytest.mark.parametrize(
     ("fraction", "percent"), [(0.0199, []), (0.0201, [2]), (0.3, [30])]
 )
@@ -64,6 +58,50 @@ def test_the_resolution_may_be_a_tenth_of_the_time(resolution, numbers):
     longer = make_runs("allreduce", 50.0, resolution=1.0)
     text = warn("coarse-copies", one_run(resolution=resolution), longer)
     assert read_numbers(text) == numbers
+
+
+@pytest.mark.parametrize(("coarse", "warns"), [(1, False), (2, True)])
+def test_the_median_run_decides_on_the_resolution(coarse, warns):
+    runs = make_runs("sgp", 2.0, 2.1, 2.2, resolution=0.1)
+    runs[:coarse] = change(runs[:coarse], "target", resolution=1.0)
+    assert bool(warn("coarse-copies", runs)) == warns
+
+
+@pytest.mark.parametrize(
+    ("close", "origin", "warns"), [(1, "", False), (2, "", True), (3, "pilot", False)]
+)
+def test_sampling_error_must_move_the_median_at_a_written_target(close, origin, warns):
+    runs = list(make_runs("sgp", None, None, None))
+    curve = (0.0, 2.0), (1.0, 0.6)
+    runs[:close] = change(runs[:close], "quality", curve=curve, loss_error=0.1)
+    runs = change(runs, "trial", origins={"target": origin})
+    assert bool(warn("doubtful-target", runs)) == warns
+
+
+def share_cores(kind, seconds, **times):
+    runs = with_settings(make_runs(kind, seconds), {"compute.mode": "emulated"})
+    return with_origin(change(runs, "times", **times), oversubscribed=True)
+
+
+@pytest.mark.parametrize(("cost", "warns"), [(1.29, False), (1.31, True)])
+def test_shared_cores_may_slow_emulated_gradients_by_30_percent(cost, warns):
+    runs = share_cores("sgp", 2.0, sharing_cost=cost)
+    assert bool(warn("oversubscribed", runs)) == warns
+
+
+@pytest.mark.parametrize(("seconds", "warns"), [(2.4, True), (2.6, False)])
+def test_shared_cores_must_not_explain_a_lead(seconds, warns):
+    spans = {"compute": 0.8, "update": 0.2}
+    winner = share_cores("sgp", 2.0, steady_seconds={"compute": 1.0})
+    loser = share_cores("allreduce", seconds, steady_seconds=spans)
+    assert bool(warn("oversubscribed", winner, loser)) == warns
+
+
+def test_a_throttled_transfer_needs_no_core():
+    runs = share_cores("sgp", 2.0, steady_seconds={"compute": 0.6, "transfer": 0.4})
+    assert warn("oversubscribed", runs)
+    throttled = with_settings(runs, {"slowdown.links.bandwidth": 2.5e9})
+    assert not warn("oversubscribed", throttled)
 
 
 @pytest.mark.parametrize(
@@ -303,6 +341,7 @@ def test_staged_averaging_needs_four_cores_on_every_rank(cores, warns):
 def test_ranks_that_share_cores_are_counted_in_the_largest_run():
     small = change(one_run("allreduce"), "trial", ranks=3)
     rows = [with_origin(x, oversubscribed=True, cores=2) for x in (small, one_run())]
+    rows = [with_settings(runs, {"compute.mode": "measured"}) for runs in rows]
     assert read_numbers(warn("oversubscribed", *rows)) == [4, 2]
     assert not warn("oversubscribed", one_run())
 
@@ -354,7 +393,7 @@ def test_a_crashed_run_without_a_trace_counts_only_as_a_crash():
     configs = compare_configs(group_runs(runs))
     context = WarningContext(configs, CollectedTrials(Path("toy"), rows=runs))
     kinds = [warning.kind for warning in collect_warnings(context)]
-    assert kinds == ["crashed", "few-repeats"]
+    assert kinds == ["crashed"]
 
 
 @pytest.mark.parametrize(
