@@ -4,6 +4,7 @@ Both sets use the same repeats and seeds, so times are compared in pairs. All
 configurations are tested as one family of comparisons; see `pairs`.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
@@ -28,6 +29,8 @@ from dsgd_bench.host.provenance_lookup import find_value
 ConfigKey = tuple[str, str, str]
 """Key of comparable runs: the trial without repeat and seed, the fabric, and the link
 bandwidths."""
+
+_LINK_RATE = re.compile(r"\S+ \w*bit/s")
 
 
 @dataclass(frozen=True)
@@ -74,8 +77,9 @@ def group_by_config(runs: Iterable[RunMetrics]) -> dict[ConfigKey, RunGroup]:
 
 
 def config_key(run: RunMetrics) -> ConfigKey:
-    """Return the configuration key of a run, which ignores the study name."""
-    return run.trial.config_id, run.fabric, str(run.trial.factors.get("links", ""))
+    """Return the configuration key of a run, without names of studies or hosts."""
+    rates = _LINK_RATE.findall(str(run.trial.factors.get("links", "")))
+    return run.trial.config_id, run.fabric, ", ".join([*rates[:1], *sorted(rates[1:])])
 
 
 def start_time(run: RunMetrics) -> str:

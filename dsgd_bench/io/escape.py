@@ -7,13 +7,16 @@ is safe to display, because non-ASCII characters are escaped, but needs `valid_u
 that other parsers can read it.
 
 In CSV, text that begins with ``=``, ``+``, ``-`` or ``@`` gets a leading apostrophe, so
-that a spreadsheet does not evaluate it.
+that a spreadsheet does not evaluate it. Markdown and HTML are the formats of the
+report, which users hand on, so absolute paths are redacted there.
 """
 
 import json
 import re
 import unicodedata
 from typing import Any
+
+from dsgd_bench.io.redaction import redact_paths
 
 INVISIBLE_CATEGORIES = {"Cc", "Cf", "Co", "Cs", "Zl", "Zp"}
 """Unicode categories that are invisible or disturb the layout: control, format and
@@ -44,7 +47,7 @@ def token(text: str) -> str:
 
 def markdown(text: str) -> str:
     """Escape `text` so that Markdown renders it literally, without HTML or links."""
-    escaped = printable(text).replace("&", "&amp;").replace("<", "&lt;")
+    escaped = printable(redact_paths(text)).replace("&", "&amp;").replace("<", "&lt;")
     return _MARKDOWN.sub(lambda match: "\\" + match[0], escaped)
 
 
@@ -52,7 +55,8 @@ def html(text: str) -> str:
     """Escape `text` for HTML element content or an attribute value."""
     import html as markup  # deferred: it loads large tables, and ranks write no HTML
 
-    return markup.escape(printable(text))
+    is_image = text.startswith("data:image/")
+    return markup.escape(printable(text if is_image else redact_paths(text)))
 
 
 def csv_cell(value: Any) -> Any:

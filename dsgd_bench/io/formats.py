@@ -46,7 +46,7 @@ class StoredFormat(NamedTuple):
 TUNED_STUDY = StoredFormat("tuned study", 3)
 SEARCH_LOG = StoredFormat("search log", 2)
 SAVED_MODEL = StoredFormat("saved model", 1)
-BUNDLE = StoredFormat("bundle", 2)
+BUNDLE = StoredFormat("bundle", 3)
 EFFICIENCY = StoredFormat("efficiency file", 1)
 LOOP_STATE = StoredFormat("training-loop state", 4)
 GATHERED_STATE = StoredFormat("gathered training-loop state", 3)

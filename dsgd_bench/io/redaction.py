@@ -29,9 +29,16 @@ _URL_LOGIN = re.compile(r"(?<=://)\S+(?=@)")
 _URL_QUERY = re.compile(r"[?#]\S*")
 _PATH_START = r"(?:~[\w.-]+)?/"
 _PATH_SETTING = re.compile(rf"((?:[\w@-]+:)*)({_PATH_START}.+)", re.DOTALL)
+_WORD = r"""[^\s:,;'"()\\/]"""
 _PATH_IN_TEXT = re.compile(
-    rf"""(?<![\w.~/)\]-]){_PATH_START}[^\s:,;'")/][^\s:,;'")]*"""
+    rf"""(?<=['"]){_PATH_START}[^\n:'"\\/]+/[^\n:,'"\\]*(?=['"])"""
+    rf"|(?<![\w.~/)\]-]){_PATH_START}{_WORD}+(?:/{_WORD}*)+"
+    # The name of a folder may have several words, but "2 Gbit/s" is no path.
+    rf"(?:(?: (?!-)\(?{_WORD}+\)?){{1,3}}(?:/(?!s\b){_WORD}+)+)*"
 )
+"""An absolute path with a folder, either in quotes or as part of a sentence."""
+
+_SYSTEM_PATH = re.compile(r"/dev/shm\W*|/(?:proc|sys)/.*")
 _LOGIN = re.compile(r"(?<![\w.-])[\w.-]+@[A-Za-z][\w.-]*")
 
 
@@ -44,6 +51,15 @@ def redact_path(path: str) -> str:
     if _FILE_NAME.fullmatch(name):
         return f"dir-{_short_hash(directory)}/{name}"
     return f"dir-{_short_hash(path)}"
+
+
+def redact_paths(text: str) -> str:
+    """Apply `redact_path` to the absolute paths in a text, except the kernel's."""
+
+    def redact(path: re.Match[str]) -> str:
+        return path[0] if _SYSTEM_PATH.fullmatch(path[0]) else redact_path(path[0])
+
+    return _PATH_IN_TEXT.sub(redact, text) if "/" in text else text
 
 
 def redact_url_logins(text: str) -> str:
@@ -64,8 +80,7 @@ def redact_text(text: str, *, keep_names: bool = False) -> str:
     text = redact_credentials(text)
     if keep_names:
         return text
-    text = _PATH_IN_TEXT.sub(lambda path: redact_path(path[0]), text)
-    return _LOGIN.sub(WITHHELD, text)
+    return _LOGIN.sub(WITHHELD, redact_paths(text))
 
 
 def redact_setting(name: str, value: str, *, keep_names: bool = False) -> str:
@@ -80,7 +95,7 @@ def redact_setting(name: str, value: str, *, keep_names: bool = False) -> str:
         return value
     path = _PATH_SETTING.fullmatch(value)
     if path is None or (_URL.match(value) and not value.startswith("file:")):
-        return value
+        return redact_paths(value)
     return path[1] + redact_path(path[2])
 
 

@@ -35,6 +35,9 @@ KILLS = ".kills"
 JOB, LOG, TRACE = "job.json", "log.txt", "trace.h5"
 """The ranks' input, their printed output, and their merged trace."""
 
+STAGE_FOLDERS = ("_probes", "_pilot", "_searches")
+"""Subfolders of a study for its probes, its pilot's runs and its searches."""
+
 SEEDS = "seeds.json"
 """The trial's samples on simulated seeds; see `trace.seed_record`."""
 

@@ -3,7 +3,7 @@
 A study refers to a plug-in as ``mine.py:my_sgd``. A trial uses the pinned name
 ``my_sgd@3fa2c17b``, which contains a hash of the file, and stores the source. As a
 result, editing the file yields new trials, every rank runs the same source on any host,
-and a trial can be repeated from its trace alone.
+and a trial can be repeated from its results folder alone.
 
 The hash also covers the user's modules that the plug-in imports, and the trial stores
 them too. `pin` finds those of import statements, and `add_built_modules` adds those
@@ -202,7 +202,7 @@ def load(name: str) -> Any:
     if digest not in _trusted_sources:
         raise ConfigError(
             f"the source code of {name} is missing or has changed: run the trial from "
-            "its trace, which contains the source"
+            "its trace, in its results folder"
         )
     module = _import_source(digest)
     plugin = getattr(module, attribute, None)
@@ -239,7 +239,7 @@ def sources_used_by(values: Iterable[Any]) -> dict[str, PluginSource]:
 
 def trust(sources: Mapping[str, PluginSource]) -> None:
     """Allow a trial's plug-ins to run; call only if the user asked to run the trial."""
-    _trusted_sources.update(sources)
+    _trusted_sources.update(x for x in sources.items() if not x[1].is_hashed)
 
 
 def freeze(sources: Iterable[PluginSource]) -> None:

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import MemoryDemand
 from dsgd_bench.spec.trial import Trial
@@ -43,16 +44,18 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
     demand: MemoryDemand | None = None
 
     def write(self, path: Path) -> None:
-        """Write the job as JSON, atomically.
+        """Write the job as JSON, atomically, and its plug-ins to the `source_store`.
 
         Raises
         ------
         TraceError
             If the file cannot be written.
         """
-        table = msgspec.structs.asdict(self) | {"trial": self.trial.to_stored()}
+        trial = source_store.with_hashes(self.trial)
+        table = msgspec.structs.asdict(self) | {"trial": trial.to_stored()}
         text = msgspec.json.format(msgspec.json.encode(table), indent=2)
         try:
+            source_store.write(path.parent.parent, self.trial.sources)
             files.write_bytes(path, text)
         except OSError as error:
             raise TraceError(
@@ -62,7 +65,7 @@ class Job(Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def read(cls, path: Path) -> "Job":
-        """Read a job file created by `write`.
+        """Read a job file created by `write`; its plug-ins have no texts.
 
         Raises
         ------

@@ -26,6 +26,7 @@ current meaning. The older schemas differ as follows:
     14 no `cell` in the trial, so reports derive the names of conditions and algorithms
     15 no `cell.is_per_node`; every group size is a written one
     16 no fingerprint of the samples, and no modules besides those of import statements
+    17 the trial has the texts of its plug-ins, not their hashes in `spec.source_store`
 
 Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 `mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.

@@ -33,7 +33,13 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--include-names",
         action="store_true",
-        help="store paths and the names of users, accounts, partitions and modules",
+        help="store paths and the names of hosts, users, accounts, partitions and "
+        "modules",
+    )
+    command.add_argument(
+        "--include-source",
+        action="store_true",
+        help="store the source code of your plug-ins and their modules",
     )
     command.set_defaults(handler=execute)
 
@@ -43,7 +49,9 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.tools.bundles.publishing import PublishingPolicy
     from dsgd_bench.tools.history import archive, run_set
 
-    policy = PublishingPolicy(names=arguments.include_names)
+    policy = PublishingPolicy(
+        names=arguments.include_names, source=arguments.include_source
+    )
     for folder in arguments.results:
         stored = run_set.read_runs(folder)
         added = archive.add_runs(arguments.to, stored, policy)
@@ -53,11 +61,4 @@ def execute(arguments: argparse.Namespace) -> int:
             f"{new} of {folder} added to {arguments.to}, {known} already archived"
         )
         printing.print_lines(stored.exclusion_messages())
-    if unfiltered := archive.count_unfiltered(arguments.to):
-        printing.print_line(
-            f"warning: {arguments.to} has {pluralize(unfiltered, 'run')} with "
-            "an unfiltered machine file from an earlier version, which may hold "
-            "secrets: "
-            "archive the results into a new file before you share it"
-        )
     return 0

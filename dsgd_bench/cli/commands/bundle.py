@@ -36,7 +36,14 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--include-names",
         action="store_true",
-        help="include paths and the names of users, accounts, partitions and modules",
+        help="include paths and the names of hosts, users, accounts, partitions and "
+        "modules",
+    )
+    command.add_argument(
+        "--include-source",
+        action="store_true",
+        help="include the source code of your plug-ins and their modules, which "
+        "repeating their trials needs",
     )
     command.add_argument(
         "--include-errors",
@@ -54,7 +61,9 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 
     policy = PublishingPolicy(
-        names=arguments.include_names, errors=arguments.include_errors
+        names=arguments.include_names,
+        errors=arguments.include_errors,
+        source=arguments.include_source,
     )
     written = bundles.create_bundle(arguments.results, out, policy)
     studies = written.report.studies
@@ -69,17 +78,6 @@ def execute(arguments: argparse.Namespace) -> int:
     _warn_about_missing_trials(arguments.results)
     printing.print_lines(_format_members(written.members))
     printing.print_lines(policy.describe())
-    if policy.errors:
-        printing.print_line("included: error messages; check them for secrets")
-    else:
-        printing.print_line(
-            "excluded: error messages (--include-errors adds them), logs"
-        )
-    if written.plugins:
-        plugins = ", ".join(written.plugins)
-        printing.print_line(
-            f"included: the source code of {plugins}; check it for secrets"
-        )
     printing.print_line(f"dsgd-bench verify {shlex.quote(str(out))}")
     return 0
 
@@ -101,10 +99,14 @@ def _warn_about_missing_trials(folders: Sequence[Path]) -> None:
 
 def _format_members(members: Mapping[str, int]) -> Iterator[str]:
     """Yield one line per file, grouping per-trial files and figures."""
+    from dsgd_bench.spec.source_store import STORE_FOLDER
+
     sizes = defaultdict(list)
     for name, size in members.items():
         path = PurePosixPath(name)
-        if path.parts[0] == "results":
+        if path.parts[0] == "results" and path.parent.name == STORE_FOLDER:
+            path = path.with_name("*")
+        elif path.parts[0] == "results":
             path = path.parent.with_name("*") / path.name
         elif path.parent.name == "figures":
             path = path.with_name(f"*{path.suffix}")

@@ -13,12 +13,14 @@ from matplotlib.axis import Axis
 from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
+from matplotlib.text import Text
 from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullLocator
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.redaction import redact_paths
 from dsgd_bench.report.export.fields import Record
 from dsgd_bench.report.export.records import records_to_csv
 from dsgd_bench.report.figures import output_file, style
@@ -138,7 +140,8 @@ def _draw_titled(draw_figure: Callable[[], Figure], title: str) -> Figure:
 
 def file_stem(*parts: str) -> str:
     """Join words into a file name prefix, replacing special characters with ``_``."""
-    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in "-".join(parts))
+    words = "-".join(map(redact_paths, parts))
+    name = "".join(c if c.isalnum() or c in "-._" else "_" for c in words)
     return name[:MAX_STEM_LENGTH]
 
 
@@ -209,7 +212,7 @@ def draw(plan: FigurePlan, formats: Sequence[str] = ()) -> RenderedFigure:
         if plan.leads_study is not None and plan.draw_for_phone:
             phone_svg = _page_svg(_freeze_layout(plan.draw_for_phone()))
     data = plan.path.with_suffix(".csv")
-    files.write_text(data, records_to_csv(plan.records()))
+    files.write_text(data, redact_paths(records_to_csv(plan.records())))
     return RenderedFigure(
         plan.path, (data, *extra_files), plan.caption, svg, phone_svg, plan.leads_study
     )
@@ -217,6 +220,8 @@ def draw(plan: FigurePlan, formats: Sequence[str] = ()) -> RenderedFigure:
 
 def _freeze_layout(figure: Figure) -> Figure:
     """Compute the layout once; with a layout engine, each saving would draw twice."""
+    for label in figure.findobj(Text):
+        label.set_text(redact_paths(label.get_text()))
     if engine := figure.get_layout_engine():
         FigureCanvasAgg(figure)  # keeps one renderer, and with it the sizes of texts
         figure.set_dpi(mpl.rcParams["savefig.dpi"])

@@ -39,6 +39,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TRACE, TrialFolder
 from dsgd_bench.plugins import loader
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import UNSET, Machine
 from dsgd_bench.study.ranks import (
@@ -119,7 +120,7 @@ def main(
     try:
         requirements.check_mpi4py()  # a site's build may not even survive MPI_Init
         job = Job.read(path)
-        loader.trust(job.trial.sources)
+        loader.trust(source_store.read(path, job.trial.sources))
         seconds = extend_watchdog(job.trial, job.machine.watchdog)
         rank_environment.raise_limits()
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:

@@ -17,6 +17,7 @@ from dsgd_bench.config.naming import slowdown_label
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials
@@ -65,7 +66,7 @@ def _copy(twin: TrialFolder, job: Job, folder: TrialFolder) -> None:
     from dsgd_bench.trace.rewriting import copy_trace  # loads HDF5
 
     changed = {
-        "dsgd_trial": job.trial.to_json(),
+        "dsgd_trial": source_store.with_hashes(job.trial).to_json(),
         "dsgd_slowdown": printable(slowdown_label(job.trial)),
     }
     with suppress(ConfigError):  # a job file of another version

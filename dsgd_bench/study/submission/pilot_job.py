@@ -23,7 +23,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study.submission import job_snapshot, source_store
+from dsgd_bench.study.submission import job_snapshot
 
 OPTION = "--pilot-job"
 """The option of ``submit`` with which the job names its folder."""
@@ -128,7 +128,7 @@ def restore(folder: Path) -> Iterator[PilotRequest]:
     for trial in trials:
         loader.freeze(trial.sources.values())  # a tuned study names their files
     with inputs.as_submitted(trials, job_snapshot.input_store(folder.parents[1])):
-        loader.trust(source_store.read(folder))
+        loader.trust(job_snapshot.read_sources(folder))
         yield structs.replace(request, study=read_study(request.study))
 
 

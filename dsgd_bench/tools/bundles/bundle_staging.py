@@ -19,6 +19,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.study import StudyReport
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 from dsgd_bench.trace import (
@@ -41,18 +42,11 @@ DAMAGED_JSON = (
 
 
 class StagingFolder:
-    """A folder that receives the published form of trials.
-
-    Attributes
-    ----------
-    plugins : set of str
-        File or module names of the plug-ins whose source code was copied.
-    """
+    """A folder that receives the published form of trials."""
 
     def __init__(self, root: Path, policy: PublishingPolicy) -> None:
         self._root, self._policy = root, policy
         self._private_values: dict[str, list[str]] = {}
-        self.plugins: set[str] = set()
 
     def add(self, studies: Sequence[StudyReport]) -> None:
         """Copy every trial of the given studies, redacted according to the policy.
@@ -60,7 +54,8 @@ class StagingFolder:
         Raises
         ------
         ConfigError
-            If two trials differ only in a setting that is withheld.
+            If two trials differ only in a setting that is withheld, or the source
+            code that the policy includes is missing.
         OSError
             If a copy cannot be written.
         """
@@ -111,7 +106,10 @@ class StagingFolder:
                         settings,
                         command.zipped,
                         is_call=command.is_call,
-                        omissions=command.omissions,
+                        omissions=tuple(
+                            structs.replace(x, reason=self._policy.text(x.reason))
+                            for x in command.omissions
+                        ),
                         kept_steps=command.kept_steps,
                     )
                 )
@@ -143,7 +141,8 @@ class StagingFolder:
         return Trial.from_json(json.dumps(settings))
 
     def _add_trial(self, source: TrialFolder, study_folder: Path) -> None:
-        name = self._folder_name(source)
+        trial = trials.read_trial(source)
+        name = self._folder_name(source, trial)
         target = TrialFolder(study_folder / name)
         if target.path.exists():
             raise ConfigError(
@@ -151,16 +150,21 @@ class StagingFolder:
                 "published: move one of them out of the results folder"
             )
         target.path.mkdir(parents=True)
+        if trial and self._policy.source:
+            code = source_store.read(source.job, trial.sources)
+            source_store.write(study_folder, code)
         if (job := self._job(source)) is not None:
             target.job.write_text(json.dumps(job, indent=2), encoding="utf-8")
         if source.ready.exists():
             target.ready.touch()
         if source.omitted.exists():
-            target.omit(source.omission)
+            reason = source.omission
+            target.omit(reason.reword(self._policy.text(str(reason))))
         if source.error.exists():
             target.fail(self._policy.error(source.reason))
         if seeds := seed_record.read(source):
-            seed_record.write(target, seeds)
+            obstacle = self._policy.text(seeds.obstacle)
+            seed_record.write(target, structs.replace(seeds, obstacle=obstacle))
 
         def select(attributes: Mapping[str, Any]) -> dict[str, Any]:
             return self._policy.trace_attributes(attributes) | {"dsgd_trial_id": name}
@@ -168,12 +172,10 @@ class StagingFolder:
         with suppress(TraceError):  # omit a trace that cannot be redacted
             rewriting.copy_trace(source.trace, target.trace, select)
 
-    def _folder_name(self, source: TrialFolder) -> str:
+    def _folder_name(self, source: TrialFolder, trial: Trial | None) -> str:
         """Return the name of a trial's copy: a new id if a setting is redacted."""
-        trial = trials.read_trial(source)
         if trial is None:
             return printable(source.name)
-        self.plugins |= {Path(each.place).name for each in trial.sources.values()}
         published_id = trial_id(self._publish(trial))
         return (
             printable(source.name) if published_id == trial_id(trial) else published_id

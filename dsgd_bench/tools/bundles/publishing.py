@@ -4,17 +4,27 @@ Anything that is not listed here is left out, so a new key of the machine file,
 the provenance or a trace stays private until it is listed.
 """
 
-import hashlib
 import json
+import platform
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from dsgd_bench.host.provenance import SECRET_NAME
+import msgspec
+
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.analysis.regressions import start_time
+from dsgd_bench.host.public_variables import (
+    is_tuning_variable,
+    publish_variable,
+    select_tuning_variables,
+)
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
-from dsgd_bench.spec.machine import UNSET
+from dsgd_bench.spec import source_store
+from dsgd_bench.spec.source import PluginSource
+from dsgd_bench.tools.bundles.host_numbers import HostNumbers
 
 MACHINE_KEYS = frozenset({
     "threads_per_rank", "watchdog", "progress", "transport", "stop_margin",
@@ -37,21 +47,22 @@ PROVENANCE_KEYS = frozenset({
     "cores", "oversubscribed", "placement", "links", "known_bugs", "transport",
     "window_transport",
     "transport_why", "gpu", "gpus", "gpu_transport", "bare_traffic", "commit.hash",
-    "commit.dirty", "host.name", "host.kernel_id", "host.cpu", "host.cpus_allowed",
+    "commit.dirty", "host.name", "host.cpu", "host.cpus_allowed",
     "host.cores_allowed", "host.cpu_quota", "host.smt_active", "host.governor",
     "host.memory_bytes", "host.memory_limit", "host.kernel", "host.load_average",
     "software.python", "software.packages", "software.blas", "host_kernels",
     "snapshot_budget", "gpu_collectives.library", "gpu_collectives.version",
     "gpu_collectives.network", "gpu_group_collectives.library", "link_rates",
     "all_reduce_seconds", "markers_excluded", "reads_whole_models", "mixed_precision",
-    "ring_probe", "slurm_nodes", "emulation_rule", "measurement_revision",
+    "ring_probe", "emulation_rule", "measurement_revision",
     "all_reduce", "all_reduce_timings", "group_transport",
 })  # fmt: skip
 """Published provenance keys; `environment` is filtered separately."""
 
-PROVENANCE_NAME_KEYS = frozenset(
-    {"software.executable", "software.libmpi", "libmpi_path"}
-)
+PROVENANCE_NAME_KEYS = frozenset({
+    "software.executable", "software.libmpi", "libmpi_path", "host.kernel_id",
+    "slurm_nodes",
+})  # fmt: skip
 """Keys of the provenance that are published with `PublishingPolicy.names` only."""
 
 TRACE_ATTRIBUTES = frozenset({
@@ -67,25 +78,6 @@ TRACE_ATTRIBUTES = frozenset({
 JOB_KEYS = ("study", "trial", "machine", "largest")
 """Keys of a trial's job file that are published."""
 
-TUNING_PREFIXES = (
-    "OMP_", "MKL_", "OPENBLAS_", "OMPI_MCA_", "MPIR_CVAR_", "MPICH_", "I_MPI_",
-    "MPI4PY_", "UCX_", "FI_", "CUDA_", "CUPY_", "NCCL_", "HDF5_", "HIP_", "HSA_",
-    "RCCL_", "DSGD_BENCH_ALLREDUCE",
-)  # fmt: skip
-"""Environment variables that are published if they hold a number, size or switch."""
-
-TUNING_VARIABLES = frozenset({
-    "MPIR_CVAR_CH4_NETMOD", "UCX_MEM_EVENTS", "FI_MR_CACHE_MONITOR",
-    "OMP_PLACES", "OMP_PROC_BIND", "OMP_WAIT_POLICY", "OMPI_MCA_btl", "OMPI_MCA_coll",
-    "OMPI_MCA_mtl", "OMPI_MCA_osc", "OMPI_MCA_pml", "OMPI_MCA_btl_tcp_if_include",
-    "OMPI_MCA_btl_vader_single_copy_mechanism", "OMPI_MCA_smsc", "I_MPI_FABRICS",
-    "I_MPI_OFI_PROVIDER", "I_MPI_PIN_DOMAIN", "UCX_TLS", "UCX_NET_DEVICES",
-    "FI_PROVIDER", "FI_TCP_IFACE", "CUDA_VISIBLE_DEVICES", "NCCL_ALGO", "NCCL_PROTO",
-    "NCCL_IB_HCA", "NCCL_SOCKET_IFNAME", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES",
-    "DSGD_BENCH_ALLREDUCE",
-})  # fmt: skip
-"""Environment variables that are published if they hold a short list of words."""
-
 LAUNCHER_ARGUMENTS = frozenset({
     "mpiexec", "mpiexec.hydra", "mpirun", "srun", "aprun", "jsrun", "ibrun", "{ranks}",
     "-n", "-np", "--ntasks", "-N", "--nodes", "-c", "--cpus-per-task", "-ppn", "-K1",
@@ -96,13 +88,11 @@ LAUNCHER_ARGUMENTS = frozenset({
 })  # fmt: skip
 """Parts of a launcher command that are published, with the counts that follow them."""
 
+LINK_PREFIX = "links.hosts."
+"""Beginning of the flattened key for the link of one host, which its name follows."""
+
 ERROR_WITHHELD = "the error message is not published"
 
-_SCALAR = re.compile(
-    r"(?i)-?\d{1,10}(\.\d{1,6})?([kmg]b?)?|true|false|yes|no|on|off|y|n"
-)
-_WORD_LIST = re.compile(r"[\w.,:;^=+-]{1,80}")
-_WITHHELD_HASH = re.compile(r"withheld-[0-9a-f]{8}")
 _COUNT = re.compile(r"\d{1,6}")
 
 
@@ -113,55 +103,103 @@ class PublishingPolicy:
     Attributes
     ----------
     names : bool
-        Paths, and the names of users, accounts, partitions and modules.
+        Paths, and the names of hosts, users, accounts, partitions and modules.
     errors : bool
         Error messages of failed trials, which can quote anything a program printed.
+    source : bool
+        The source code of plug-ins and of the user's modules that they load.
+    hosts : HostNumbers
+        The numbers that replace the names of hosts, unless `names` is set.
     """
 
     names: bool = False
     errors: bool = False
+    source: bool = False
+    hosts: HostNumbers = field(default_factory=HostNumbers, compare=False, repr=False)
+
+    def for_runs(self, runs: Iterable[RunMetrics]) -> "PublishingPolicy":
+        """Return the policy with the hosts numbered in the order of their first runs.
+
+        Later runs in the same folder therefore do not change a host's number.
+        """
+        hosts = HostNumbers()
+        for run in sorted(runs, key=start_time):
+            hosts.rename_provenance(run.provenance)
+        hosts.rename(platform.node())  # a failed launch leaves only its message
+        return replace(self, hosts=hosts)
 
     def describe(self) -> list[str]:
-        """Return lines describing which metadata is published and which is omitted."""
-        names = "paths and the names of users, accounts, partitions and modules"
-        return [
-            "included: study settings, host names, hardware, software versions, and "
-            "tuning settings of the machine file",
+        """Return lines describing which data are published and which are omitted."""
+        optional = {
+            "names": "paths, and the names of hosts, users, accounts, partitions and "
+            "modules",
+            "errors": "error messages",
+            "source": "the source code of your plug-ins and their modules",
+        }
+        lines = [
+            "included: study settings, hardware, software versions, and tuning "
+            "settings of the machine file",
             "left out: other environment values and launcher arguments, preambles, "
-            "batch options, job scripts",
-            f"included: {names}"
-            if self.names
-            else f"left out: {names} (--include-names adds them)",
+            "batch options, job scripts, logs",
         ]
+        for name, data in optional.items():
+            if not getattr(self, name):
+                lines.append(f"left out without --include-{name}: {data}")
+            elif name == "names":
+                lines.append(f"included: {data}")
+            else:
+                lines.append(f"included: {data}; check them for secrets")
+        return lines
 
     def text(self, text: str) -> str:
         """Return the published form of a message."""
-        return redact_text(text, keep_names=self.names)
+        text = redact_text(text, keep_names=self.names)
+        # A single word is a key or a keyword, even if a host has that name.
+        return self.words(text) if " " in text else text
+
+    def words(self, text: str) -> str:
+        """Return a text with the published names of the hosts that it mentions."""
+        return text if self.names else self.hosts.rename_words(text)
+
+    def variable(self, name: str, value: str) -> str:
+        """Return the published value of a variable that is swept or compared."""
+        return self.words(publish_variable(name, value))
 
     def error(self, message: str) -> str:
         """Return the published form of a failed trial's error message."""
         return self.text(message) if self.errors else ERROR_WITHHELD
 
     def trial(self, trial: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the published form of a trial; plug-in source code is unchanged."""
+        """Return the published form of a trial, which has only hashes of its code."""
         redact = partial(redact_setting, keep_names=self.names)
-        published: dict[str, Any] = _map_strings(trial, redact)
+        published: dict[str, Any] = _map_strings(dict(trial) | {"sources": {}}, redact)
         for digest, source in trial.get("sources", {}).items():
-            published["sources"][digest]["text"] = source["text"]
+            published["sources"][digest] = self._plugin(source)
         if env := trial.get("env"):
-            published["env"] = {name: publish_variable(name, env[name]) for name in env}
+            published["env"] = {name: self.variable(name, env[name]) for name in env}
         return published
+
+    def _plugin(self, table: Mapping[str, Any]) -> Any:
+        source = source_store.hash_texts(msgspec.convert(table, PluginSource))
+        if not (self.names or self.source):  # a module's name is also its path
+            hashes = enumerate(sorted((source.imports or {}).values()), 1)
+            imports = {f"module{number}": value for number, value in hashes}
+            source = PluginSource(source.place, source.text, source.imports and imports)
+        return _map_strings(
+            msgspec.to_builtins(source),
+            lambda _, text: redact_setting("", text, keep_names=self.names),
+        )
 
     def provenance(self, provenance: Mapping[str, Any]) -> dict[str, Any]:
         """Return the published part of a trace's provenance."""
-        published = _select(provenance, self._provenance_keys)
+        published = _select(self.with_hosts(provenance), self._provenance_keys)
         if isinstance(variables := provenance.get("environment"), Mapping):
-            published["environment"] = {
-                name: value
-                for name, value in variables.items()
-                if _is_tuning_variable(name, value)
-            }
+            published["environment"] = select_tuning_variables(variables)
         return dict(_map_strings(published, lambda _, text: self.text(text)))
+
+    def with_hosts(self, provenance: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return a provenance with the published names of its hosts."""
+        return provenance if self.names else self.hosts.rename_provenance(provenance)
 
     def provenance_facts(self, facts: Mapping[str, str]) -> dict[str, str]:
         """Return the published form of a flattened provenance."""
@@ -174,15 +212,27 @@ class PublishingPolicy:
         """Return the published form of a machine file, which remains valid."""
         published = _select(machine, self._machine_keys)
         published = _map_strings(published, lambda _, text: self.text(text))
+        if "links" in published and not self.names:
+            published["links"] = self.hosts.rename_links(published["links"])
         if "slurm" in published:
             published["slurm"].setdefault("template", WITHHELD)
         if "launcher" in machine:
             published["launcher"] = _redact_launcher(machine["launcher"])
         published["env"] = {
-            name: value if _is_tuning_variable(name, value) else WITHHELD
+            name: value if is_tuning_variable(name, value) else WITHHELD
             for name, value in machine.get("env", {}).items()
         }
         return dict(published)
+
+    def machine_settings(self, settings: Mapping[str, str]) -> dict[str, str]:
+        """Return the published form of `provenance.format_settings`."""
+        published = {}
+        for key, text in settings.items():
+            name = key
+            if key.startswith(LINK_PREFIX) and not self.names:
+                name = LINK_PREFIX + self.hosts.rename(key.removeprefix(LINK_PREFIX))
+            published[name] = self.machine_setting(key, text)
+        return published
 
     def machine_setting(self, key: str, text: str) -> str:
         """Return the published form of one value of `provenance.format_settings`."""
@@ -195,7 +245,7 @@ class PublishingPolicy:
         if key == "launcher" and isinstance(value, list):
             return json.dumps(_redact_launcher(value))
         section, _, name = key.partition(".")
-        is_public = section == "env" and _is_tuning_variable(name, value)
+        is_public = section == "env" and is_tuning_variable(name, value)
         return text if is_public or value == [] else WITHHELD
 
     def job(self, job: Mapping[str, Any]) -> dict[str, Any]:
@@ -222,6 +272,9 @@ class PublishingPolicy:
                 "kind", str(kind), keep_names=self.names
             )
             published["dsgd_slowdown"] = self.text(str(slowdown))
+        if "dsgd_interruptions" in published:
+            stops = json.loads(published["dsgd_interruptions"])
+            published["dsgd_interruptions"] = json.dumps([*map(self.with_hosts, stops)])
         if published["dsgd_status"] == "crashed":
             published["dsgd_reason"] = self.error(str(published["dsgd_reason"]))
         return published
@@ -271,26 +324,6 @@ def _map_strings(value: Any, redact: Callable[[str, str], str], key: str = "") -
     if isinstance(value, list | tuple):
         return [_map_strings(item, redact, key) for item in value]
     return value
-
-
-def _is_tuning_variable(name: str, value: object) -> bool:
-    if not isinstance(value, str) or SECRET_NAME.search(name):
-        return False
-    if name in TUNING_VARIABLES:
-        return _WORD_LIST.fullmatch(value) is not None
-    return name.startswith(TUNING_PREFIXES) and _SCALAR.fullmatch(value) is not None
-
-
-def publish_variable(name: str, value: str) -> str:
-    """Return a variable's value if it is a tuning setting, or else a hash of it.
-
-    The hash keeps the conditions of a sweep or of a comparison distinct.
-    """
-    is_tuning = name.startswith(TUNING_PREFIXES) and not SECRET_NAME.search(name)
-    is_public = is_tuning and _WORD_LIST.fullmatch(value)
-    if is_public or value in ("", UNSET) or _WITHHELD_HASH.fullmatch(value):
-        return value
-    return f"withheld-{hashlib.sha256(value.encode()).hexdigest()[:8]}"
 
 
 def _redact_launcher(arguments: Sequence[object]) -> list[str]:

@@ -1,7 +1,7 @@
 """SQLite archive of results from many studies, for tracking performance over time.
 
-The archive stores each run's settings, times and provenance, but not its trace. The
-primary key is the trial id, start time and host, so adding a run twice has no effect.
+The archive stores each run's settings, times and provenance, but not its trace. A run
+is identified by its trial id, start and times, so adding it twice has no effect.
 """
 
 import json
@@ -33,6 +33,7 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.provenance import flatten_provenance
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY, PublishingPolicy
@@ -40,7 +41,7 @@ from dsgd_bench.tools.history import measurement_columns
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.trace import benchmark_record, trials
 
-SCHEMA_VERSION = 9
+SCHEMA_VERSION = 10
 """Schema version of `COLUMNS`, stored as the database's ``user_version``.
 
 The earlier versions differ from later ones as follows:
@@ -53,6 +54,7 @@ The earlier versions differ from later ones as follows:
     6  a second run of the same seed counts as a repeat
     7  trials do not store the names of their conditions
     8  as version 7
+    9  hosts always have their names, and trials the source code of their plug-ins
 """
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
@@ -61,7 +63,7 @@ APPLICATION_ID = int.from_bytes(b"DSGD")
 COLUMNS = {
     "id": ("TEXT", "id of the trial"),
     "began": ("TEXT", "start time of the run, UTC"),
-    "host": ("TEXT", "host of rank 0"),
+    "host": ("TEXT", "host of rank 0, numbered for each results folder by default"),
     "revision": ("TEXT", "commit of dsgd_bench, empty outside a checkout"),
     "study": ("TEXT", "name of the study"),
     "algorithm": ("TEXT", "algorithm kind and settings"),
@@ -141,8 +143,10 @@ def add_runs(
     ------
     TraceError
         If the file is not a supported archive, or cannot be written.
+    ConfigError
+        If source code that the policy includes is missing.
     """
-    records = list(_records(run_set, policy))
+    records = list(_records(run_set, policy.for_runs(run_set.runs)))
     with _open_database(path, "rwc") as connection:
         connection.execute("BEGIN IMMEDIATE")  # only one process may create the table
         if _is_empty(connection):
@@ -158,12 +162,47 @@ def add_runs(
                 connection.execute(
                     f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}"
                 )
+            _filter_earlier_runs(connection, path, policy)
             connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
-        before = connection.total_changes
-        values = ", ".join(f":{name}" for name in COLUMNS)
-        insert = f"INSERT OR IGNORE INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
-        connection.executemany(insert, records)
-        return connection.total_changes - before
+        return sum(_insert(connection, record, host) for record, host in records)
+
+
+def _insert(connection: sqlite3.Connection, record: dict[str, Any], host: str) -> bool:
+    """Add a run unless the archive has it, under its real `host` or a number."""
+    query = "SELECT host, ended IS :ended AND time_per_epoch IS :time_per_epoch"
+    query += " FROM run WHERE id = :id AND began = :began"
+    has_same_times = dict(connection.execute(query, record).fetchall())
+    if host in has_same_times or any(has_same_times.values()):
+        return False
+    if record["host"] in has_same_times:  # every folder has a host1
+        record = record | {"host": f"{record['host']} ({len(has_same_times) + 1})"}
+    values = ", ".join(f":{name}" for name in COLUMNS)
+    insert = f"INSERT INTO run ({', '.join(COLUMNS)}) VALUES ({values})"
+    connection.execute(insert, record)
+    return True
+
+
+def _filter_earlier_runs(
+    connection: sqlite3.Connection, path: Path, policy: PublishingPolicy
+) -> None:
+    """Remove secrets, and unrequested source code, from the runs of an earlier schema.
+
+    Their names stay, because selectors need them and the traces may be gone.
+    """
+    named = PublishingPolicy(names=True)
+    connection.execute("PRAGMA secure_delete = ON")  # else free pages keep the text
+    query = "SELECT rowid, machine, trial, omitted FROM run"
+    update = "UPDATE run SET machine = ?, trial = ?, omitted = ? WHERE rowid = ?"
+    for row, *texts in connection.execute(query).fetchall():
+        try:
+            machine = named.machine_settings(_decode_string_map(texts[0]))
+            trial, omitted = map(json.loads, texts[1:])
+            if not policy.source:
+                trial = named.trial(trial)
+                omitted = [(named.trial(other), reason) for other, reason in omitted]
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            raise TraceError(f"{path} {DAMAGED}") from None
+        connection.execute(update, (*map(json.dumps, (machine, trial, omitted)), row))
 
 
 def _added_since(schema: int) -> dict[str, str]:
@@ -227,28 +266,6 @@ def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
         raise TraceError(f"{path} {DAMAGED}") from None
 
 
-def count_unfiltered(path: Path) -> int:
-    """Return the number of runs with machine settings that no policy publishes.
-
-    Earlier versions stored such runs, and adding to an archive does not change them.
-    """
-    policy = PublishingPolicy(names=True)
-    with _open_for_reading(path) as connection:
-        query = "SELECT machine, count(*) FROM run GROUP BY machine"
-        machines = connection.execute(query).fetchall()
-    try:
-        return sum(
-            count
-            for text, count in machines
-            if any(
-                policy.machine_setting(key, value) != value
-                for key, value in _decode_string_map(text).items()
-            )
-        )
-    except (ValueError, TypeError, RecursionError):
-        raise TraceError(f"{path} {DAMAGED}") from None
-
-
 def split_selectors(text: str) -> tuple[Path, list[str]]:
     """Split ``PATH@SELECTOR@...`` into the path and its selectors.
 
@@ -272,8 +289,10 @@ def _matches_prefix(values: Sequence[str], selector: str) -> bool:
     return date.startswith(selector) or commit.startswith(selector)
 
 
-def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, Any]]:
-    """Yield the database record of each run."""
+def _records(
+    run_set: RunSet, policy: PublishingPolicy
+) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield the database record of each run, and the real name of its host."""
     read_record = cache(benchmark_record.read)
     for run in run_set.runs:
         folder = run_set.traces[run.trial.id].parent
@@ -285,14 +304,15 @@ def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, An
         )
         settings = policy.trial(json.loads(described.to_json()))
         published = read_stored_trial(settings)
-        provenance = policy.provenance_facts(flatten_provenance(run.provenance))
+        if policy.source:
+            code = source_store.read(run_set.traces[run.trial.id], trial.sources)
+            published = source_store.with_texts(published, code.values())
+        facts = flatten_provenance(policy.with_hosts(run.provenance))
+        provenance = policy.provenance_facts(facts)
         labels = run.trial
         if identity.trial_id(published) != identity.trial_id(trial):
             provenance[ORIGINAL_CONFIG_KEY] = run.trial.config_id
             labels = trial_info(published, run.trial.study)
-        machine = {
-            key: policy.machine_setting(key, text) for key, text in run.machine.items()
-        }
         omitted = []
         for other, text in run_set.omitted.get(run.trial.id, ()):
             reason = OmissionReason.read(text)
@@ -302,14 +322,14 @@ def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, An
         record = {
             "id": run.trial.id,
             "began": start_time(run),
-            "host": flatten_provenance(run.provenance).get("host.name", ""),
+            "host": facts.get("host.name", ""),
             "revision": commit_hash(run),
             "study": run.trial.study,
             "algorithm": labels.label,
             "ranks": run.trial.ranks,
             "slowdown": labels.slowdown,
             "fabric": run.fabric,
-            "links": run.trial.factors.get("links", ""),
+            "links": policy.words(run.trial.factors.get("links", "")),
             "status": run.status,
             "time_to_target": run.target.seconds,
             "time_per_epoch": run.times.per_epoch,
@@ -318,12 +338,13 @@ def _records(run_set: RunSet, policy: PublishingPolicy) -> Iterator[dict[str, An
             "accuracy": run.quality.accuracy,
             "trial": published.to_json(),
             "provenance": json.dumps(provenance),
-            "machine": json.dumps(machine),
+            "machine": json.dumps(policy.machine_settings(run.machine)),
             **_target_columns(run),
             **measurement_columns.to_columns(run, policy),
             "omitted": json.dumps(omitted),
         }
-        yield {name: _finite_or_null(value) for name, value in record.items()}
+        host = flatten_provenance(run.provenance).get("host.name", "")
+        yield {name: _finite_or_null(value) for name, value in record.items()}, host
 
 
 def _target_columns(run: RunMetrics) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from dsgd_bench.config import report_settings
 from dsgd_bench.report.provenance import tuning_variables
 from dsgd_bench.spec.benchmark import RATES_KEY
 from dsgd_bench.spec.ring_probe import PROBE_KEY
-from dsgd_bench.tools.bundles.publishing import PublishingPolicy, publish_variable
+from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 
 
 class WorkTotals(msgspec.Struct):
@@ -83,7 +83,7 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         "ring_probe": published.get(PROBE_KEY),
         "report_settings": given or None,
         "variables": variables
-        and {name: publish_variable(name, x) for name, x in variables.items()},
+        and {name: policy.variable(name, x) for name, x in variables.items()},
     }
     return {
         "nodes": run.trial.nodes,

@@ -11,6 +11,7 @@ from dsgd_bench.analysis.diagnosis.rings import measure_links
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import config_key, start_time
 from dsgd_bench.host.provenance import UNSET
+from dsgd_bench.host.public_variables import publish_variable
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.provenance import (
     flatten_provenance,
@@ -20,10 +21,14 @@ from dsgd_bench.report.provenance import (
 from dsgd_bench.report.tables.numbers import MISSING, format_si
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec.input_file import INPUT_KEYS
-from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY, publish_variable
+from dsgd_bench.tools.bundles.host_numbers import NUMBERED_HOST
+from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY
 
 IGNORED_PATH_KEYS = ("libmpi_path", "software.libmpi")
 """Provenance keys that are ignored because they depend on the installation path."""
+
+HOST_KEYS = ("hosts", "host.name")
+"""Provenance keys that are ignored if hosts are numbered: a number identifies none."""
 
 MAX_CELL_LENGTH = 40
 """Length to which values are truncated, unless that makes them look identical."""
@@ -143,6 +148,8 @@ def _provenance_differences(
     merged: dict[str, ValueSets] = defaultdict(lambda: (set(), set()))
     for (name, _), sides in by_rank_count.items():
         old, new = _comparable_facts(name, sides)
+        if name in HOST_KEYS and any(map(NUMBERED_HOST.match, old | new)):
+            continue
         if name not in IGNORED_PATH_KEYS and (len(old | new) > 1 or not (old and new)):
             merged[name][0].update(old)
             merged[name][1].update(new)

@@ -13,6 +13,7 @@ from dsgd_bench.config.plugin_facts import algorithm_plugins
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins import loader
+from dsgd_bench.spec import source_store
 from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.tools.replay.engine import fit_network, replay_run
 from dsgd_bench.tools.replay.recorded_run import (
@@ -201,7 +202,7 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
     Raises
     ------
     ConfigError
-        If a plug-in is needed and not allowed, or its source is not in the trace.
+        If a plug-in is needed and not allowed, or its source is missing.
     """
     for name in algorithm_plugins(trace.trial.algorithm):
         if loader.is_trusted(name):
@@ -219,4 +220,4 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
                 f"({printable(source.place)}): pass --run-plugins if you trust its "
                 "author"
             )
-        loader.trust({digest: source})
+        loader.trust(source_store.read(trace.path, {digest: source}))

@@ -138,6 +138,8 @@ def record_project():
     Path("bowl.py").write_text(PROJECT)
     study = write_study("project", ["allreduce"])
     run("simulate", study, "--set=problem.kind='bowl.py:Bowl'", "-j1")
+    record_bundle("project.tar.gz", "results/project", "--include-source")
+    run("archive", "results/project", "results/measured", "--to=project.db")
 
 
 def record_release():

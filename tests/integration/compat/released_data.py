@@ -42,6 +42,7 @@ TRACE_FORMATS = {
     "5c3c2c82": 16,
     "trace-17": 17,
     "2545db80": 17,
+    "trace-18": 18,
 }
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
@@ -83,8 +84,13 @@ OTHER_FORMATS = {
         7: ("commands-1", "archive.db"),
         8: ("summary-8", "archive.db"),
         9: ("summary-9", "archive.db"),
+        10: ("trace-18", "project.db"),
     },
-    "bundle": {1: ("a1bab741", "additions.tar.gz"), 2: ("commands-1", "bundle.tar.gz")},
+    "bundle": {
+        1: ("a1bab741", "additions.tar.gz"),
+        2: ("commands-1", "bundle.tar.gz"),
+        3: ("trace-18", "project.tar.gz"),
+    },
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
     "gathered training-loop state": {
         1: ("gathered-states-1", "gathered.pt"),

@@ -14,7 +14,7 @@ from dsgd_bench.host.placement import LocalPlacement, combine_placements
 from dsgd_bench.report.export import records, summary_files
 from dsgd_bench.report.figures import hosts
 from dsgd_bench.report.html import page
-from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY
+from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 from dsgd_bench.tools.history import measurement_columns
 from dsgd_bench.tools.history.regression_report import list_faults
 from tests.support.runs.marked_runs import report_of
@@ -66,7 +66,7 @@ def test_an_archive_keeps_what_the_diagnosis_needs():
     runs = Cluster(paces={1: 2}, racks=(0, 1, 0, 1)).run()
     restored = []
     for run in runs:
-        record = measurement_columns.to_columns(run, DEFAULT_POLICY)
+        record = measurement_columns.to_columns(run, PublishingPolicy(names=True))
         bare = replace(run, provenance={}, times=TimingMetrics(run.times.per_epoch))
         restored.append(measurement_columns.with_columns(bare, record))
     assert diagnose(restored) == diagnose(runs)
@@ -106,7 +106,9 @@ def test_warnings_about_cores_and_gpus_name_their_hosts():
     )
     [run] = Cluster(3, 2).run(1)
     times = replace(
-        run.times, disturbance=Disturbance(0.5, 0.5, "others", workers=(1,))
+        run.times,
+        disturbance=Disturbance(0.5, 0.5, "others", workers=(1,)),
+        sharing_cost=2.0,
     )
     [study] = report_of([replace(run, origin=origin, times=times)]).studies
     named = {x.kind: re.findall(r"\bn[\d[]", x.text) for x in study.warnings}

@@ -1,5 +1,6 @@
 """Bundles and archives publish by allow-list; every secret here is a dummy."""
 
+import hashlib
 import json
 import lzma
 import re
@@ -83,14 +84,13 @@ def test_the_command_lists_the_contents(results, tmp_path, capsys):
     assert re.search(r"^ +5 .* kB  results/toy/\*/trace.h5$", printed, re.M)
     counts = re.findall(r"^ +(\d+) .* kB  ", printed, re.M)
     assert sum(map(int, counts)) == len(read_members(tmp_path / "b.tgz"))
-    assert "the source code of mine.py" in printed
+    assert "left out without --include-source" in printed
 
 
 def test_archive_has_no_secret_and_still_matches_its_results(results, tmp_path):
     path, original = tmp_path / "archive.db", run_set.read_runs(results)
     assert archive.add_runs(path, original) == 3
     assert private_markers(path.read_bytes()) == set()
-    assert archive.count_unfiltered(path) == 0
     assert archive.add_runs(path, original, PublishingPolicy(names=True)) == 0
     stored = archive.read_archive(path).runs
     assert len(compare_runs(stored, original.runs)) == 1
@@ -159,11 +159,11 @@ def test_earlier_trace_format_is_copied_completely(packed, tmp_path):
     assert before.provenance.keys() == after.provenance.keys()
 
 
-def test_plugin_source_code_is_not_altered():
+def test_a_plugin_is_published_as_its_hash():
     trial = json.loads(synthetic.make_trial().to_json())
     trial["sources"] = {"0": {"place": "/home/a/mine.py", "text": "/home/a"}}
     source = publishing.DEFAULT_POLICY.trial(trial)["sources"]["0"]
-    assert source["text"] == "/home/a"
+    assert source["text"] == hashlib.sha256(b"/home/a").hexdigest()
     assert re.fullmatch(r"dir-\w{8}/mine\.py", source["place"])
 
 

@@ -12,7 +12,8 @@ import pytest
 from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import TraceError
-from dsgd_bench.tools.history import archive, run_set
+from dsgd_bench.tools.bundles.publishing import PublishingPolicy
+from dsgd_bench.tools.history import archive, provenance_diff, run_set
 from tests.support.paths import DATA, ROOT
 from tests.support.runs import synthetic
 
@@ -34,11 +35,11 @@ def save_commit_runs(folder, commit, host="node1", *, noise=0.0, repeats=6):
 @pytest.fixture
 def two_commit_archive(tmp_path):
     """Return an archive of two commits, the second on another host and slower."""
-    path = tmp_path / "archive.db"
-    assert archive.add_runs(path, save_commit_runs(tmp_path, "a")) == 6
-    assert (
-        archive.add_runs(path, save_commit_runs(tmp_path, "b", "node2", noise=0.2)) == 6
-    )
+    path, named = tmp_path / "archive.db", PublishingPolicy(names=True)
+    first = save_commit_runs(tmp_path, "a")
+    second = save_commit_runs(tmp_path, "b", "node2", noise=0.2)
+    assert archive.add_runs(path, first, named) == 6
+    assert archive.add_runs(path, second, named) == 6
     return path
 
 
@@ -145,7 +146,7 @@ def test_archive_and_compare_commands_work_together(tmp_path, monkeypatch, capsy
     )
     assert "FOM points_slower 1 count" in capsys.readouterr().out
     # the whole archive has two commits, and the latest run of each trial is used
-    assert dispatch.main(["compare", "archive.db", "archive.db@node1"]) == 0
+    assert dispatch.main(["compare", "archive.db", "archive.db@host1"]) == 0
     message = capsys.readouterr().out
     assert "Excluded from archive.db: 6 earlier runs of trials" in message
     assert dispatch.main(["compare", "a@2026-12-01", "b"]) == 2
@@ -242,11 +243,29 @@ def test_damaged_rows_are_reported(released, script):
         archive.read_archive(released)
 
 
-def test_secrets_stored_by_an_earlier_version_are_reported(released):
+def test_secrets_stored_by_an_earlier_version_are_removed(released, new_runs):
     with closing(sqlite3.connect(released)) as base, base:
+        base.execute("PRAGMA secure_delete = ON")
         machine = '{"local.preamble": "[\\"export KEY=dummy\\"]"}'
         base.execute("UPDATE run SET machine = ? WHERE algorithm = 'asgd'", [machine])
-    assert archive.count_unfiltered(released) == 1
+    earlier = archive.read_archive(released).runs
+    added = archive.add_runs(released, new_runs)
+    assert b"KEY=dummy" not in released.read_bytes()
+    runs = archive.read_archive(released).runs
+    assert len(runs) == len(earlier) + added
+    assert all(run.trial in [x.trial for x in runs] for run in earlier)
+
+
+@pytest.mark.usefixtures("any_trace_is_valid")
+def test_simultaneous_runs_on_numbered_hosts_stay_apart(tmp_path):
+    path = tmp_path / "archive.db"
+    first = save_commit_runs(tmp_path / "x", "a", repeats=1)
+    second = save_commit_runs(tmp_path / "y", "a", "node2", noise=0.2, repeats=1)
+    added = [archive.add_runs(path, runs) for runs in (first, second, second, first)]
+    assert added == [1, 1, 0, 0]
+    assert b"node2" not in path.read_bytes()
+    stored = archive.read_archive(path).runs
+    assert provenance_diff.find_differences(stored, second.runs) == {}
 
 
 def test_no_statement_needs_more_than_sqlite_3_26(tmp_path, new_runs, monkeypatch):
@@ -259,8 +278,7 @@ def test_no_statement_needs_more_than_sqlite_3_26(tmp_path, new_runs, monkeypatc
 
     monkeypatch.setattr(sqlite3, "connect", traced)
     archive.add_runs(tmp_path / "new.db", new_runs)
-    archive.read_archive(tmp_path / "new.db", ["node1"])
-    archive.count_unfiltered(tmp_path / "new.db")
+    archive.read_archive(tmp_path / "new.db", ["host1"])
     assert any(each.startswith("CREATE TABLE") for each in statements)
     assert [each for each in statements if AFTER_3_26.search(each)] == []
 
