@@ -3,12 +3,13 @@
 They have no public equivalent, so check this module against each new PyTorch release.
 """
 
+import sys
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch.nn.utils import clip_grad
@@ -52,14 +53,31 @@ def loss_reduction(node: object) -> str:
     return "" if code is None else ("none", "mean", "sum")[code]
 
 
+class Clipping(NamedTuple):
+    """A clipping of `gradients`, whose `norm` is None if it limits each value."""
+
+    gradients: list[torch.Tensor]
+    threshold: float
+    norm: Any
+
+
 @contextmanager
-def observing_clipping(observe: Callable[[], None]) -> Iterator[None]:
-    """Call `observe` in PyTorch's clipping functions, however they were imported."""
+def observing_clipping(observe: Callable[[Clipping], None]) -> Iterator[None]:
+    """Call `observe` before PyTorch clips, however its functions were imported."""
     group = clip_grad._group_tensors_by_device_and_dtype
 
-    def observed(*args: Any, **kwargs: Any) -> Any:
-        observe()
-        return group(*args, **kwargs)
+    def observed(tensors: Any, *args: Any, **kwargs: Any) -> Any:
+        if not torch.compiler.is_compiling():
+            frame = sys._getframe(1)
+            while frame.f_code is observed.__code__ and frame.f_back:  # nested blocks
+                frame = frame.f_back
+            caller = frame.f_locals
+            if "clip_value" in caller:
+                observe(Clipping(tensors[0], caller["clip_value"], None))
+            elif "max_norm" in caller:  # PyTorch 2.5 has no norm yet
+                norm = caller.get("total_norm", sys.float_info.max)
+                observe(Clipping(tensors[0], caller["max_norm"], norm))
+        return group(tensors, *args, **kwargs)
 
     clip_grad._group_tensors_by_device_and_dtype = observed
     try:

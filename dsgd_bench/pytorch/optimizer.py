@@ -116,8 +116,8 @@ class DistributedOptimizer(Optimizer):
         sharded model it is the size of the mesh.
     buffers : "average", "rank0" or "local", optional
         The buffers in `averaged` and after the block: the ranks' mean, those of rank 0,
-        or each rank's own. The default is the mean, with a warning for buffers other
-        than the statistics of normalization layers.
+        or each rank's own. By default, the statistics of normalization layers are
+        averaged, and the others come from rank 0.
     communication_dtype : "bfloat16", "float16" or torch.dtype, optional
         The number format in which workers exchange gradients and models. Parameters
         keep their precision. The default, ``"float32"``, sends them unrounded.
@@ -165,11 +165,11 @@ class DistributedOptimizer(Optimizer):
       is skipped, except where gradients are compressed or summed: it is zero there.
     - A write to a parameter, such as weight clipping, is a local update of this rank's
       model. It is an error if the workers have no model of their own, as under
-      ``dasgd``. Under ``localsgd``, writes through ``.data`` on only some ranks get no
-      warning.
+      ``dasgd``.
     - Weights that all ranks load before the first step become the initial model of a
-      synchronous algorithm. Weights that they load after the last step become the
-      result of any algorithm.
+      synchronous algorithm. Weights that all ranks or rank 0 load after the last step
+      become the result of any algorithm. Under ``localsgd``, rank 0 alone must not
+      load them through ``.data``.
     - The step hooks of `optimizer` run where the algorithm applies a gradient, which
       may be on the server. In a worker of several unsharded ranks, only the first rank
       steps its optimizer. `workers` and `global_steps` still count ranks.
@@ -463,7 +463,9 @@ class DistributedOptimizer(Optimizer):
             run.fail(error)
             raise
         self._run, self._saved, self._idle = run, RankState(), IdleTimer()
-        self._guards.install()
+        parts = self.size // (mesh or 1)  # FSDP has already averaged within its mesh
+        is_identical = "identical" in self._settings.algorithm.traits
+        self._guards.install(averages_gradients=is_identical and parts > 1)
         if self.size > 1 and has_process_group(self.size):
             self._detector = DeadlockDetector(self.rank, self.size)
         world.open_blocks().append(self._block)
@@ -764,7 +766,8 @@ class DistributedOptimizer(Optimizer):
                 )
             return nullcontext()
         if not self._balancing.schedules.current:
-            self._schedules.check(run.steps, self._balancing.steps)
+            is_uneven = self._balancing.claims_batches
+            self._schedules.check(run.steps, self._balancing.steps, is_uneven=is_uneven)
         self._guards.model.synchronize()  # the sampler reads the clock
         terms = (
             None if weight is None else read_number(weight, NonNegativeFloat, "weight")
@@ -813,10 +816,10 @@ class DistributedOptimizer(Optimizer):
             return None
         states = {rank: self._up_to_date(state, rank) for rank, state in states.items()}
         names = set(LocalModel(self._module).names)
-        mixes = self._settings.buffers in (None, "average")
+        rule = self._settings.buffers
         is_weighted = Behavior.of(self._settings).is_weighted
         gathered = GatheredState.of(
-            self._layout, states, names, mixes=mixes, is_weighted=is_weighted
+            self._layout, states, names, buffers=rule, is_weighted=is_weighted
         )
         saved = gathered.to_dict(self._with_settings(self._method()))
         return self._after_hooks(saved | position)

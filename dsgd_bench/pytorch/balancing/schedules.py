@@ -11,7 +11,7 @@ import torch
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LambdaLR, LRScheduler, ReduceLROnPlateau
 
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch.job import world
 
 MIN_STEPS, MAX_DRIFT_STEPS = 8, 4
@@ -185,13 +185,17 @@ def with_current_rates(
 
 
 class ScheduleCheck:
-    """Warns once if a scheduler of the `optimizers` counts this rank's steps."""
+    """Detects a scheduler of the `optimizers` that counts this rank's steps."""
 
     def __init__(self, optimizers: Sequence[Optimizer]) -> None:
         self._optimizers, self._is_done = optimizers, world.get_rank() > 0
 
-    def check(self, steps: int, mean_steps: int) -> None:
-        """Look for such a scheduler before a step, once it makes a difference."""
+    def check(self, steps: int, mean_steps: int, *, is_uneven: bool) -> None:
+        """Look for such a scheduler before a step, once it makes a difference.
+
+        It is an error if the ranks' steps are uneven. Otherwise only a resumption can
+        separate the counts, and the script may have allowed for that.
+        """
         is_early = steps < MIN_STEPS or abs(steps - mean_steps) < MAX_DRIFT_STEPS
         if self._is_done or is_early:
             return
@@ -200,12 +204,14 @@ class ScheduleCheck:
             return
         for each in _find_schedulers(optimizers):
             if _counts(each, steps):
-                world.warn_once(
+                message = (
                     f"{type(each).__name__} counts this rank's steps, which differ "
                     "from the progress of all ranks: replace scheduler.step() with "
                     "sampler.step_scheduler(scheduler)"
                 )
-                return
+                if is_uneven:
+                    raise LoopError(message)
+                world.warn_once(message)
 
 
 def _find_schedulers(optimizers: Sequence[Optimizer]) -> list[LRScheduler]:

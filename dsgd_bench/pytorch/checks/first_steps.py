@@ -2,13 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import torch
 
+from dsgd_bench.errors import LoopError
 from dsgd_bench.pytorch.checks.identical_data import IdenticalDataCheck
-from dsgd_bench.pytorch.internals import loss_reduction, observing_clipping, versions
+from dsgd_bench.pytorch.internals import loss_reduction, versions
 from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
@@ -20,9 +20,14 @@ ADDITIONS = {"Add", "Sub", "Neg"}
 SAMPLE_LOSSES = {"Abs", "Pow"}
 """Operations whose sum is a loss, whereas a sum of products may be a weighted mean."""
 
+SUM_MESSAGE = (
+    "the loss is a sum over the batch, so BalancedSampler weights a rank's gradient by "
+    "its share twice: use the mean, as with reduction='mean'"
+)
+
 
 class FirstStepChecks:
-    """Warns of scripts that do not train as one process would; collective.
+    """Detects scripts that do not train as one process would; collective.
 
     Parameters
     ----------
@@ -35,7 +40,7 @@ class FirstStepChecks:
     has_shares : bool
         Whether a sampler divides each batch, and weights the gradients by the shares.
     in_framework : bool
-        Whether an adapter runs the loop, and handles its loss and clipping.
+        Whether an adapter runs the loop, and handles its loss.
     """
 
     def __init__(
@@ -50,55 +55,34 @@ class FirstStepChecks:
         averages_gradients = "identical" in settings.algorithm.traits
         steps = 2 if averages_gradients and not has_shares else 1
         self._data = IdenticalDataCheck(fabric, model, steps)
-        self._hooks, self._is_summed = ExitStack(), False
-        self._has_clipped = False
-        self._versions: dict[torch.Tensor, list[int]] = {}
-        if fabric.rank or in_framework:
-            return
-        if has_shares:
+        self._model, self._hooks = model, ExitStack()
+        self._summed_versions: list[tuple[int, int]] | None = None
+        if has_shares and not in_framework:
             self._hooks.enter_context(observing_losses(self._note_loss))
-        if averages_gradients and not model.is_sharded:
-            self._hooks.enter_context(observing_clipping(self._note_clipping))
-            hook = torch.utils.hooks.unserializable_hook(partial(self._note_grad))
-            for parameter in model.parameters:
-                handle = parameter.register_post_accumulate_grad_hook(hook)
-                self._hooks.enter_context(handle)
 
-    def _note_loss(self, loss: object) -> None:
-        self._is_summed = is_summed(loss)
+    def _note_loss(self, has_sum: bool) -> None:
+        self._summed_versions = self._read_versions() if has_sum else None
 
-    def _note_clipping(self) -> None:
-        self._has_clipped = True
-
-    def _note_grad(self, parameter: torch.Tensor) -> None:
-        if parameter.grad is not None:
-            self._versions[parameter] = versions([parameter.grad])
+    def _read_versions(self) -> list[tuple[int, int]]:
+        gradients = [p.grad for p in self._model.parameters if p.grad is not None]
+        return list(zip(map(id, gradients), versions(gradients), strict=True))
 
     def check_step(self, *, has_weight: bool) -> None:
         """Check a step's gradients, before they are weighted or unscaled."""
         self._data.note_step()
-        if self._is_summed and not has_weight:
-            world.warn_once(
-                "the loss is a sum over the batch, so BalancedSampler weights a rank's "
-                "gradient by its share twice: use the mean, as with reduction='mean'"
-            )
-        if self._has_clipped and self._were_gradients_changed():
-            world.warn_once(
-                "the gradients were clipped between backward() and step(), which acts "
-                "on each rank's gradient, and not on their average as under DDP: "
-                "replace clip_grad_norm_ with DistributedOptimizer's max_grad_norm"
-            )
+        summed = self._summed_versions
         self.remove_hooks()
-
-    def _were_gradients_changed(self) -> bool:
-        noted = self._versions.items()
-        return any(p.grad is not None and versions([p.grad]) != v for p, v in noted)
+        if summed is None or has_weight:
+            return
+        if summed == self._read_versions():
+            raise LoopError(SUM_MESSAGE)
+        if world.get_rank() == 0:  # the script may have divided its gradients
+            world.warn_once(SUM_MESSAGE)
 
     def remove_hooks(self) -> None:
         """Stop watching the backward pass."""
         self._hooks.close()
-        self._versions.clear()
-        self._is_summed = self._has_clipped = False
+        self._summed_versions = None
 
     def close(self) -> None:
         """Complete the checks after the block's last pause; collective."""
@@ -136,19 +120,26 @@ def is_summed(loss: object) -> bool:
 def _is_sample_loss(node: Any) -> bool:
     if _operation(node) not in SAMPLE_LOSSES:
         return loss_reduction(node) == "none"
-    return not any(hasattr(each, "variable") for each in _inputs(node))  # a penalty
+    return not any(map(_is_independent_of_batch, _inputs(node)))
+
+
+def _is_independent_of_batch(node: Any) -> bool:
+    """Return whether a term is a parameter, as in a penalty, or a mean."""
+    if _operation(node) in ADDITIONS:
+        return all(map(_is_independent_of_batch, _inputs(node)))
+    return hasattr(node, "variable") or _operation(node) == "Mean"
 
 
 @contextmanager
-def observing_losses(observe: Callable[[object], None]) -> Iterator[None]:
-    """Pass the loss of each ``backward()`` to `observe`; PyTorch has no such hook."""
+def observing_losses(observe: Callable[[bool], None]) -> Iterator[None]:
+    """Pass `is_summed` to `observe` after ``backward()``; PyTorch has no such hook."""
     autograd: Any = torch.autograd
     backward, is_active = autograd.backward, True
 
     def observed(tensors: Any, grad_tensors: Any = None, *args: Any, **kw: Any) -> None:
-        if is_active and grad_tensors is None:
-            observe(tensors)
+        has_sum = is_active and grad_tensors is None and is_summed(tensors)
         backward(tensors, grad_tensors, *args, **kw)
+        observe(has_sum)
 
     autograd.backward = observed
     try:

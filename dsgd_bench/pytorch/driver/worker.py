@@ -60,6 +60,8 @@ class LoopOptimizer(UntimedOptimizer):
         The thread that may use the module's parameters, because the user waits for it.
     last_gradient : array or None
         The vector of the latest gradient request, which the next one overwrites.
+    clip : float
+        The norm to which a gradient is clipped, or 0.
     last_norm : float or None
         The norm of the latest gradient before its clipping; None without clipping.
     reads_own_gradients : bool
@@ -79,7 +81,7 @@ class LoopOptimizer(UntimedOptimizer):
     ) -> None:
         algorithm = settings.algorithm
         self.flat, self._model, self._fabric = flat, model, fabric
-        self._clip, self._in_rounds = settings.max_grad_norm, algorithm.end_together
+        self.clip, self._in_rounds = settings.max_grad_norm, algorithm.end_together
         servers = algorithm.servers(settings.spec.settings, fabric.size)
         self.workers = fabric.size - servers
         behavior = Behavior.of(settings)
@@ -125,7 +127,7 @@ class LoopOptimizer(UntimedOptimizer):
     @property
     def use(self) -> OptimizerUse:
         """The properties of the optimizers on which an update rule may depend."""
-        return self.flat.use.with_clip(self._clip)
+        return self.flat.use.with_clip(self.clip)
 
     def current_rates(self) -> AbstractContextManager[None]:
         """Return a context, for one later use, that restores the current rates."""
@@ -140,7 +142,7 @@ class LoopOptimizer(UntimedOptimizer):
             self.writes.changes.clear()
             model.synchronize()
         if self._in_place:
-            if not self._clip and step_in_place(flat.optimizers):
+            if not self.clip and step_in_place(flat.optimizers):
                 model.synchronize()
                 return
             model.copy_gradient(g)
@@ -165,9 +167,9 @@ class LoopOptimizer(UntimedOptimizer):
     def _inspect(self, g: Array) -> tuple[list[int], float]:
         """Return the parameters without a gradient, and the clipping factor."""
         model, scale = self._model, 1.0
-        if self._clip:
+        if self.clip:
             self.last_norm = model.gradient_norm(g)
-            scale = clip_factor_of_norm(self.last_norm, self._clip)
+            scale = clip_factor_of_norm(self.last_norm, self.clip)
         return model.without_gradient(g), scale
 
     def _needs_strided_step(self) -> bool:

@@ -12,9 +12,8 @@ gets a warning. All three differ from DDP in these ways:
 - Evaluations, checkpoints, Lightning's ``max_time``, and Accelerate's ``gather`` and
   ``dispatch_batches`` make all ranks wait. Without ``balance``, so do ``logging_steps``
   and ``sync_dist=True``. With it, training metrics are estimates from rank 0.
-- If the algorithm averages gradients, Trainer and Lightning clip the average. For that,
-  Accelerate needs ``max_grad_norm`` in its settings, as does ``odsgd-colocated`` with
-  SGD in every framework.
+- If the algorithm averages gradients, the framework's clipping by norm acts on the
+  average. ``odsgd-colocated`` with SGD needs ``max_grad_norm`` in its settings.
 - With ``balance``, step numbers, schedules and callbacks count global steps. Under an
   asynchronous algorithm other than ``osgp``, Trainer and Lightning give a slow rank
   fewer batches instead of smaller ones.

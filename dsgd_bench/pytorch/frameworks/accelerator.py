@@ -230,9 +230,8 @@ class DistributedAccelerator(ReplicaAccelerator):
     def backward(self, loss: torch.Tensor, **kwargs: Any) -> None:
         """Compute the gradients of this rank's model."""
         if self._managed is not None and self._managed.shows_average:
-            world.warn_once(
-                "a gradient is computed at the averaged model: call the prepared model "
-                "itself, or put the step in `with accelerator.accumulate(model):`"
+            self._managed.has_gradient_at_average = (
+                not self._managed.has_identical_models
             )
         if self._method.balance and self._managed and not self._managed.has_drawn:
             raise ConfigError(

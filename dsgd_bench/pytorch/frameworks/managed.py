@@ -1,5 +1,6 @@
 """The `DistributedOptimizer` of an adapter, whose block a framework's hooks drive."""
 
+import math
 import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
@@ -10,7 +11,7 @@ from typing import Any, Self, cast
 import torch
 from torch.optim import Optimizer
 
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.pytorch.balancing.balancing import (
     STATE_KEY,
@@ -118,6 +119,8 @@ class ManagedOptimizer(DistributedOptimizer):
         Whether the last step was skipped, because a scaled gradient overflowed.
     saves_on_each_node : bool
         Whether the first rank of every node needs the result of `state_dict`.
+    has_gradient_at_average : bool
+        Whether a backward pass has run since `show_average`.
     """
 
     _is_managed = True
@@ -137,6 +140,7 @@ class ManagedOptimizer(DistributedOptimizer):
         self._final_checksums: list[int] = []
         self.loss: torch.Tensor | float | None = None
         self.was_skipped = self.saves_on_each_node = False
+        self.has_gradient_at_average, self._step_norm = False, math.inf
         self.terms: Any = None
         self._is_balanced = method.balance is not None
         self._count_terms = method.balance.weight if method.balance else None
@@ -186,14 +190,30 @@ class ManagedOptimizer(DistributedOptimizer):
         run = self._run if self.averages_gradients else None
         return run.gradient_norm if isinstance(run, DistributedRun) else None
 
-    def clip_mean_gradient(self, max_norm: float) -> None:
-        """Take over a framework's clipping if it belongs after an average."""
+    @property
+    def _can_clip_mean(self) -> bool:
+        """Whether clipping belongs after an average, and the algorithm allows that."""
         algorithm = self._settings.algorithm
         can_clip = algorithm.optimizers == "any"
         if "extrapolates" in algorithm.traits:  # SGD must keep its local update
             can_clip = self._extrapolates
-        if self.averages_gradients and can_clip and max_norm > 0 and not self.clips:
+        return self.averages_gradients and can_clip
+
+    def clip_mean_gradient(self, max_norm: float) -> None:
+        """Take over a framework's clipping if it belongs after an average."""
+        if self._can_clip_mean and max_norm > 0 and not self.clips:
             self._settings = replace(self._settings, max_grad_norm=float(max_norm))
+
+    def clip_next_step(self, parameters: list[torch.Tensor], max_norm: float) -> bool:
+        """Take over one clipping of the whole gradient, if possible; return whether."""
+        if not (self._can_clip_mean and self.is_running and max_norm > 0):
+            return False
+        given = set(map(id, parameters))
+        for parameter in self._module.parameters():
+            if parameter.grad is not None and id(parameter) not in given:
+                return False
+        self._step_norm = min(self._step_norm, float(max_norm))
+        return True
 
     @property
     def balancing(self) -> Balancing:
@@ -340,6 +360,7 @@ class ManagedOptimizer(DistributedOptimizer):
                     stack.enter_context(overridden(self.balancing, outlasts_block=True))
                 self._restart_with(unfrozen)
         average, self._average = self._average, None
+        self.has_gradient_at_average = False
         if average is not None:
             average.close()
 
@@ -384,6 +405,12 @@ class ManagedOptimizer(DistributedOptimizer):
         weight: torch.Tensor | float | None = None,
     ) -> Any:
         """Take a step from this rank's own model."""
+        if self.has_gradient_at_average and self.steps:
+            raise LoopError(
+                "the gradient was computed at the averaged model, and not at this "
+                "rank's: call the prepared model itself, or put the step in `with "
+                "accelerator.accumulate(model):`"
+            )
         self.show_own_model()
         steps, loss, self.loss = self.steps, self.loss if loss is None else loss, None
         weight, self.terms = self.terms if weight is None else weight, None
@@ -391,13 +418,21 @@ class ManagedOptimizer(DistributedOptimizer):
         def compute() -> Any:
             result = closure and closure()
             self.show_own_model()  # the closure may have unfrozen parameters
+            self._apply_step_norm()
             return result
 
+        if closure is None:
+            self._apply_step_norm()
         result = super().step(closure and compute, loss=loss, weight=weight)
         self.was_skipped = self.steps == steps
         return result
 
     step.hooked = True  # type: ignore[attr-defined]
+
+    def _apply_step_norm(self) -> None:
+        norm, self._step_norm = self._step_norm, math.inf
+        if isinstance(self._run, DistributedRun) and not self.clips:
+            self._run.clip_gradients(norm if norm < math.inf else 0.0)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of all ranks on rank 0, elsewhere only the groups.

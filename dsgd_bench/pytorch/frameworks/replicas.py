@@ -1,7 +1,6 @@
 """An Accelerate `Accelerator` without DDP, on which two of the adapters build."""
 
 import math
-from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -16,7 +15,6 @@ from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
 from dsgd_bench.pytorch.frameworks import precision, unsupported
 from dsgd_bench.pytorch.frameworks.balanced.loaders import Balance, reject_own_sampler
 from dsgd_bench.pytorch.frameworks.managed import ManagedOptimizer, Method
-from dsgd_bench.pytorch.job import world
 
 
 class PreparedOptimizer(AcceleratedOptimizer):
@@ -106,18 +104,17 @@ class ReplicaAccelerator(Accelerator):
             managed.loss = share if managed.loss is None else managed.loss + share
 
     def clip_grad_norm_(
-        self, parameters: Iterable[torch.Tensor], max_norm: float, norm_type: float = 2
+        self, parameters: Any, max_norm: float, norm_type: float = 2
     ) -> Any:
         """Return the norm of this rank's gradient; clip unless the optimizer does."""
         managed = self._managed
-        if managed is not None and managed.clips:
+        is_single = isinstance(parameters, torch.Tensor)
+        parameters = [parameters] if is_single else list(parameters)
+        if managed is not None and (
+            managed.clips
+            or (norm_type == 2 and managed.clip_next_step(parameters, max_norm))
+        ):
             max_norm = math.inf
-        is_early = managed is not None and managed.averages_gradients
-        if is_early and max_norm < math.inf and self.is_main_process:
-            world.warn_once(
-                "each rank's gradient is clipped before the average, not after it as "
-                f'under DDP: add "max_grad_norm": {max_norm:g} to the settings'
-            )
         return super().clip_grad_norm_(parameters, max_norm, norm_type)
 
     def gather(self, tensor: Any) -> Any:

@@ -10,7 +10,6 @@ import torch
 from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.job import world
 from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.model import copy_if_different
 from dsgd_bench.pytorch.settings import BufferRule
@@ -54,7 +53,7 @@ def average_vector(
     if len(set(checksums[:workers])) == 1:
         fabric.broadcast(x.view(np.uint8), 0)
         return False
-    if fabric.rank >= workers:
+    if fabric.rank >= workers or not weight:
         x.fill(0.0)
     elif weight != 1.0:
         x *= weight
@@ -75,39 +74,37 @@ def untrained_tensors(module: torch.nn.Module, frozen: Iterable[str] = ()) -> Te
     }
 
 
+def is_averaged(name: str, rule: BufferRule | None) -> bool:
+    """Return whether a buffer is averaged; the mean of a codebook would be wrong."""
+    return name.endswith(STATISTICS) if rule is None else rule == "average"
+
+
 def combine_tensors(
     fabric: "MpiFabric", tensors: Tensors, workers: int, rule: BufferRule | None
 ) -> Tensors:
     """Return the common value of each tensor that differs between the ranks.
 
-    Only floating-point tensors are averaged; the others come from rank 0. Tensors that
+    Those that `is_averaged` excludes, and integers, come from rank 0. Tensors that
     differ in shape, such as caches, are left out.
     """
     if rule == "local":
         return {}
     own = {name: (t.shape, t.dtype, checksum([t])) for name, t in tensors.items()}
     first, *others = fabric.gather(own)
-    combined, guessed = {}, []
+    combined = {}
     for name, (shape, dtype, _) in first.items():
         entries = [other.get(name, ()) for other in others]
         is_alike = all(entry[:2] == (shape, dtype) for entry in entries)
         if not is_alike or all(entry == first[name] for entry in entries):
             continue
-        if rule == "rank0" or not dtype.is_floating_point:
+        if not (is_averaged(name, rule) and dtype.is_floating_point):
             data = _host_bytes(tensors[name])
             fabric.broadcast(data, 0)
             combined[name] = torch.from_numpy(data).view(dtype).view(shape)
             continue
         mean = tensors[name].detach().to("cpu", torch.float64, copy=True).contiguous()
-        if average_vector(fabric, mean.view(-1).numpy(), workers):
-            guessed += [] if name.endswith(STATISTICS) else [name]
+        average_vector(fabric, mean.view(-1).numpy(), workers)
         combined[name] = mean
-    if guessed and rule is None and fabric.rank == 0:
-        world.warn_once(
-            f"the buffer or frozen parameter {guessed[0]} differs between the ranks "
-            "and is averaged, which is wrong for a codebook or a queue: pass "
-            'buffers="rank0", "local" or "average"'
-        )
     return combined
 
 

@@ -1,6 +1,7 @@
 """Guards against uses of the model and its optimizers that would silently go wrong."""
 
 import gc
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -18,6 +19,11 @@ from dsgd_bench.pytorch.parameters.model import LocalModel
 DDP_MESSAGE = (
     "the model is wrapped in DistributedDataParallel, which would average the "
     "gradients too: train the plain model, also if a framework added the wrapper"
+)
+
+CLIPPING_REMEDY = (
+    "replace clip_grad_norm_ with the setting max_grad_norm, and do any other clipping "
+    "in a hook of the plain optimizer's register_step_pre_hook()"
 )
 
 
@@ -85,16 +91,20 @@ class Guards:
         self._trained = set(map(id, model.parameters))
         self._optimized = self._count_optimized()
         self._hooks, self._backward_hooks = ExitStack(), ExitStack()
-        self._has_unused_gradient = False
+        self._has_unused_gradient = self._has_clipped = False
+        self._step_guards: list[_StepGuard] = []
 
-    def install(self) -> None:
+    def install(self, *, averages_gradients: bool) -> None:
         """Add the hooks, none of which is copied or pickled with its owner."""
         for optimizer in self._optimizers:
             guard = _StepGuard(optimizer, only_warns=self._is_alone)
+            self._step_guards.append(guard)
             handle = self._hooks.enter_context(optimizer.register_step_pre_hook(guard))
             internals.step_pre_hooks(optimizer).move_to_end(handle.id, last=False)
         if self._is_alone:
             return
+        if averages_gradients:
+            self._hooks.enter_context(internals.observing_clipping(self._note_clipping))
         self._hooks.enter_context(
             register_module_module_registration_hook(self._check_wrapper)
         )
@@ -110,6 +120,26 @@ class Guards:
 
     def _note_gradient(self) -> None:
         self._has_unused_gradient = True
+
+    def _note_clipping(self, clipping: internals.Clipping) -> None:
+        """Note a clipping before the average; it is harmless until it acts."""
+        gradients, threshold, norm = clipping
+        if threshold == math.inf or any(x.is_permitted for x in self._step_guards):
+            return
+        own = {id(parameter.grad) for parameter in self.model.parameters}
+        gradients = [gradient for gradient in gradients if id(gradient) in own]
+        if not gradients:
+            return
+        if norm is None:
+            exceeds = (internals.local(x).abs().gt(threshold).any() for x in gradients)
+            self._has_clipped |= any(exceeds)
+        else:  # a GradScaler skips a step whose norm is infinite
+            self._has_clipped |= bool(threshold < norm < math.inf)
+        if not self._has_clipped and world.get_rank() == 0:
+            world.warn_once(
+                "gradients are clipped before their average, so step() will fail as "
+                f"soon as one exceeds the threshold: {CLIPPING_REMEDY}"
+            )
 
     def _shares_parameters(self, module: torch.nn.Module) -> bool:
         return not self._trained.isdisjoint(map(id, module.parameters()))
@@ -142,7 +172,12 @@ class Guards:
         return sum(len(group["params"]) for group in groups)
 
     def check_step(self) -> None:
-        """Raise `LoopError` if an optimizer has been given a new parameter."""
+        """Raise `LoopError` if a gradient was clipped, or a parameter was added."""
+        if self._has_clipped:
+            raise LoopError(
+                "this rank's gradient was clipped before step() averages it, whereas "
+                f"DDP clips the average: {CLIPPING_REMEDY}"
+            )
         self._backward_hooks.close()
         self._has_unused_gradient = False
         if self._is_alone or self._count_optimized() == self._optimized:

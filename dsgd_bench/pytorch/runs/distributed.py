@@ -138,7 +138,7 @@ def check_same_setup(
         "the mesh of fully_shard": mesh,
         "ranks_per_worker": str(settings.ranks_per_worker),
         "tracing": "off" if settings.trace is None else "on",
-        "buffers": settings.buffers or "average",
+        "buffers": str(settings.buffers),
         "overlap_backward": str(settings.overlap_backward),
         "transport": settings.transport,
         "collectives": settings.gpu.collectives,
@@ -203,6 +203,10 @@ class DistributedRun:
     def gradient_norm(self) -> float | None:
         """The norm of the gradient applied last, if clipping has computed it."""
         return self._optimizer.last_norm
+
+    def clip_gradients(self, max_norm: float) -> None:
+        """Replace ``max_grad_norm`` from the next step on."""
+        self._optimizer.clip = max_norm
 
     def start(self, state: RankState) -> None:
         """Broadcast rank 0's model, resume from `state` if it has one; collective."""
@@ -724,18 +728,19 @@ class DistributedRun:
             mean = host_vector_copy(self._segment.current)
         if self._servers:
             mpi.broadcast(mean.view(np.uint8), mpi.size - 1)
-        if is_last:
-            self._warn_of_lone_load(writes)
+        is_identical = "identical" in self._settings.algorithm.traits
+        weight = self._segment.weight
+        if is_identical:  # under DDP, a script would save the model of rank 0
+            weight = float(mpi.rank == 0)
+        elif is_last:
+            weight = self._weigh_last_model(writes)
         writes.overwrite(model.parts(mean))
         model.forget_vectors()
-        have_drifted = averaging.average_vector(
-            mpi, mean, self._workers, self._segment.weight
-        )
-        is_identical = "identical" in self._settings.algorithm.traits
+        have_drifted = averaging.average_vector(mpi, mean, self._workers, weight)
         if have_drifted and is_identical and mpi.rank == 0:
             world.warn_once(
                 f"the ranks' models differ, although {kind} gives them equal "
-                "gradients, and are averaged: use the same learning rates on all ranks "
+                "gradients, so all get that of rank 0: use the same learning rates "
                 "(see average_metric), and make the same changes to the parameters"
             )
         frozen = model.frozen_names if is_last else ()
@@ -746,14 +751,13 @@ class DistributedRun:
         rule = self._settings.buffers
         return averaging.combine_tensors(self._mpi, tensors, self._workers, rule)
 
-    def _warn_of_lone_load(self, writes: Writes) -> None:
+    def _weigh_last_model(self, writes: Writes) -> float:
+        """Return this rank's weight; loaded weights replace the others' models."""
         counts = self._mpi.gather(self._mirror.count_written(writes))[: self._workers]
         is_load = 2 * max(counts) > len(self._model.parameters)
-        if is_load and not min(counts) and self._mpi.rank == 0:
-            world.warn_once(
-                "only some ranks have replaced their weights, which are now averaged "
-                "with the others: load weights on all ranks, or after the block"
-            )
+        if is_load and not min(counts) and not self._serves:
+            return float(2 * counts[self._mpi.rank] > len(self._model.parameters))
+        return self._segment.weight
 
     def _with_live_tensors(self, state: RankState, writes: Writes) -> RankState:
         """Add the model and the optimizers to a state that is sent, without a copy."""

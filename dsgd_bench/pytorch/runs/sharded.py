@@ -74,7 +74,7 @@ class _ShardedOptimizer(LoopOptimizer):
         if not self._in_rounds:  # `ShardedRun` has clipped the gradient
             return list(self._all - used - self._empty if used else self._all), 1.0
         skip = self._all.intersection(*self._group.gather(self._all - used))
-        return list(skip), _clip_factor(self._group, self._model, g, self._clip)
+        return list(skip), _clip_factor(self._group, self._model, g, self.clip)
 
 
 class ShardedRun(DistributedRun):
@@ -161,13 +161,20 @@ class ShardedRun(DistributedRun):
 
     def _on_save(self, _module: object, _prefix: str, keep_vars: bool) -> None:
         are_equal = self._view or self._behavior.is_direct or not self.steps
-        if not (are_equal or keep_vars) and self._everyone.rank == 0:
-            world.warn_once(
-                "model.state_dict() is called outside averaged(), where the workers' "
-                "models differ, and torch.distributed.checkpoint would mix their "
-                "shards: save it inside averaged(), and resume from the "
-                "DistributedOptimizer's state"
-            )
+        if are_equal or keep_vars or self._workers == 1:
+            return
+        message = (
+            "model.state_dict() is called outside averaged(), where the workers' "
+            "models differ, and torch.distributed.checkpoint would mix their shards: "
+            "save it inside averaged(), and resume from the DistributedOptimizer's "
+            "state"
+        )
+        every = self._settings.spec.settings.get("every")
+        averages = every and self._settings.algorithm.traffic == "all-reduce"
+        if not averages or self.steps % every:
+            raise LoopError(message)
+        if self._everyone.rank == 0:  # a round has ended, so they may be equal
+            world.warn_once(message)
 
     def agree_on_overflow(self, has_overflow: bool) -> bool:
         """Return whether any rank that steps together with this one has overflowed."""

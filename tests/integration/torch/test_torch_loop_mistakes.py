@@ -24,12 +24,15 @@ CHECKS = (
     "equal_gradients_without_data_raise_no_alarm",
     "a_summed_loss_is_reported",
     "clipping_before_the_average_is_reported",
+    "clipping_in_a_step_hook_acts_on_the_average",
 )
 FAILURES = {
     "lone-evaluation": "rank 0 entered averaged(), but rank 1 called average_metric()",
     "lone-save": "but rank 1 waits for it in a collective of torch.distributed",
     "uneven-collectives": "rank 0 has ended training, but rank 1 waits for it",
     "early-load": "wrap the optimizer first, and load the state into the wrapper",
+    "clipped-norm": "was clipped before step() averages it",
+    "clipped-value": "was clipped before step() averages it",
 }
 
 BLOCKED_IN_GLOO = ("lone-save", "uneven-collectives")
@@ -45,5 +48,5 @@ def test_mistakes(job, ranks, check):
     assert result.returncode
     assert FAILURES[check] in result.stderr
     if check not in BLOCKED_IN_GLOO:
-        assert ("Traceback" in result.stderr) == (check == "early-load")
+        assert ("Traceback" in result.stderr) == check.startswith(("early", "clipped"))
     assert "not all ranks ended" not in result.stderr

@@ -51,7 +51,7 @@ HABITS = (
     "parameter_groups_keep_their_rates",
     "step_hooks_see_the_real_optimizer",
     "all_ranks_skip_an_overflow_together",
-    "drifted_replicas_end_as_their_mean",
+    "drifted_replicas_end_as_rank_0",
     "buffers_follow_the_chosen_rule",
     "an_early_leaver_stalls_no_algorithm",
     "metrics_and_decisions_are_shared",
@@ -67,6 +67,7 @@ HABITS = (
     "unusual_buffers_survive_averaging_and_resuming",
     "a_gradient_of_negative_zero_is_a_step",
     "changes_that_averaging_dilutes_are_reported",
+    "weights_that_rank_0_loads_last_are_the_result",
     "released_states_resume",
 )
 

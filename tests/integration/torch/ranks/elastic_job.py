@@ -10,6 +10,7 @@ a weight `drift` whose gradient is always 1, so that it depends on no rank.
 import ctypes
 import gc
 import json
+import math
 import os
 import re
 import signal
@@ -31,6 +32,7 @@ from dsgd_bench.pytorch import (
     load_checkpoint,
     save_checkpoint,
 )
+from dsgd_bench.pytorch.balancing import schedules
 from dsgd_bench.pytorch.elastic.restarts import Restarts
 from dsgd_bench.pytorch.job import world
 from tests.support.processes.ports import reserved_port
@@ -104,6 +106,7 @@ def create(plan):
     ]
     sgd = torch.optim.SGD(groups, lr=LR)
     factors = [lambda _: 1.0, lambda step: DECAY**step]
+    schedules.MAX_DRIFT_STEPS = math.inf  # the tests follow each rank's own scheduler
     signals = ["SIGTERM"] * plan.watches
     optimizer = DistributedOptimizer(
         model,

@@ -167,8 +167,6 @@ def accelerate_epoch(accelerator, model, optimizer, loader, schedule=None):
 
 
 def with_accelerate(run):
-    if run.algorithm in CLIP_THE_MEAN:
-        run.settings = run.settings | {"max_grad_norm": MAX_NORM}
     accelerator = create_accelerator(run)
     optimizer, schedule, model, training, validation = accelerator.prepare(
         *run.model.optimizer_and_schedule(), run.model, *loaders()

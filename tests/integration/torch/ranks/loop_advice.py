@@ -94,8 +94,11 @@ def printed_calls_train():
             for inner in OPTIMIZERS:
                 used, _ = run_printed_call(halved, inner, "max_grad_norm")
                 assert SIXTEEN_BITS.items() <= used.spec.settings.items(), form
+        traits = settings.algorithm.traits
         for ranks_per_worker, inner in product((1, 2), OPTIMIZERS):
             for clipping in "max_grad_norm", "clip_grad_norm_":
+                if clipping != "max_grad_norm" and "identical" in traits:
+                    continue  # it is an error
                 options = {"ranks_per_worker": ranks_per_worker}
                 used, _ = run_printed_call(form, inner, clipping, **options)
                 assert used.spec == settings.spec, form

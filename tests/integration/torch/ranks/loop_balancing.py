@@ -240,7 +240,7 @@ def clipping_before_the_average_is_reported():
         loop = Loop(32 * SIZE, "allreduce", settings=settings, accumulation_steps=2)
 
         def clip(*_, model=loop.model):
-            nn.utils.clip_grad_norm_(model.parameters(), 100.0)
+            nn.utils.clip_grad_norm_(model.parameters(), 1e9)
 
         if clips:
             loop.optimizer.register_step_pre_hook(clip)
@@ -576,18 +576,20 @@ def schedules_follow_all_ranks():
 def a_schedule_of_own_steps_is_reported():
     schedules = torch.optim.lr_scheduler
     for is_local in (True, False):
-        world.warn_once.cache_clear()
-        loop, printed = Loop(30 * 8, "adpsgd"), io.StringIO()
+        loop, errors = Loop(30 * 8, "adpsgd"), []
         progress = loop.sampler if not is_local else None
         schedule = schedules.LambdaLR(
             loop.optimizer, lambda own, s=progress: 1 / (1 + (s.steps if s else own))
         )
-        with contextlib.redirect_stderr(printed), loop.block():
-            for _ in loop.epoch():
-                schedule.step()
-                if RANK:  # rank 0 takes all other batches
-                    break
-        is_reported = "LambdaLR counts this rank's steps" in printed.getvalue()
+        with loop.block():
+            try:
+                for _ in loop.epoch():
+                    schedule.step()
+                    if RANK:  # rank 0 takes all other batches
+                        break
+            except LoopError as error:
+                errors.append(str(error))
+        is_reported = "LambdaLR counts this rank's steps" in "".join(errors)
         assert is_reported == (is_local and RANK == 0)
 
 

@@ -282,7 +282,7 @@ def all_ranks_skip_an_overflow_together():
         assert_close(model, plain, name)
 
 
-def drifted_replicas_end_as_their_mean():
+def drifted_replicas_end_as_rank_0():
     model = Net(0)
     inner = sgd_for("allreduce", model, lr=0.01 * (1 + RANK))
     with (
@@ -291,34 +291,34 @@ def drifted_replicas_end_as_their_mean():
         DistributedOptimizer(model, inner) as optimizer,
     ):
         train(model, optimizer, range(3))
-        mean = np.mean(gather(flat(model)), axis=0)
-    np.testing.assert_allclose(flat(model), mean, atol=1e-15)
-    assert_equal_on_all_ranks(flat(model))
+        first = gather(flat(model))[0]
+    np.testing.assert_array_equal(flat(model), first)
     assert len(printed) == 1
     assert "the ranks' models differ" in printed[0]
 
 
 def buffers_follow_the_chosen_rule():
-    mean = (SIZE + 1) / 2
-    for rule, expected in (("rank0", 1), ("local", RANK + 1), ("average", mean)):
-        for choice in (rule, None) if rule == "average" else (rule,):
-            model = Net(0)
-            model.register_buffer("codes", torch.zeros(2))
-            model.register_buffer("count", torch.tensor(0))
-            optimizer = DistributedOptimizer(
-                model, sgd_for("sgp", model), buffers=choice
-            )
-            with warnings_of_any_rank() as printed, optimizer:
-                model.codes += RANK + 1
-                model.count += RANK + 1
-                with optimizer.averaged():
-                    assert model.codes.tolist() == [expected] * 2
-                assert model.codes.tolist() == [RANK + 1] * 2
-            assert model.codes.tolist() == [expected] * 2
-            assert model.count == (RANK + 1 if rule == "local" else 1)
-            assert ["codes differs" in line for line in printed] == [True] * (
-                not choice
-            )
+    mean, own = (SIZE + 1) / 2, RANK + 1
+    rules = {"rank0": [1, 1], "local": [own, own], "average": [mean, mean]}
+    for rule, expected in (rules | {None: [1, mean]}).items():
+        model = Net(0)
+        buffers = torch.zeros(()), torch.zeros(())
+        model.register_buffer("codes", buffers[0])
+        model.register_buffer("running_mean", buffers[1])
+        model.register_buffer("count", torch.tensor(0))
+        optimizer = DistributedOptimizer(model, sgd_for("sgp", model), buffers=rule)
+        with warnings_of_any_rank() as printed, optimizer:
+            for buffer in (*buffers, model.count):
+                buffer.add_(own)
+            with optimizer.averaged():
+                assert list(buffers) == expected
+            assert list(buffers) == [own, own]
+            if state := optimizer.gather_state_dict():
+                saved = state["model"]
+                assert [saved["codes"], saved["running_mean"]] == expected
+        assert list(buffers) == expected
+        assert model.count == (own if rule == "local" else 1)
+        assert not printed
 
 
 def an_early_leaver_stalls_no_algorithm():
@@ -597,21 +597,18 @@ def changes_that_averaging_dilutes_are_reported():
     with warnings_of_any_rank() as printed, optimizer:
         model.last.requires_grad_(False)
         train(model, optimizer, range(2))
-        if RANK == 0:
-            for p in model.parameters():
-                p.data += p.requires_grad
-    assert len(printed) == 2
+    assert len(printed) == 1
     assert "last.weight was frozen inside the block" in printed[0]
-    assert "only some ranks have replaced their weights" in printed[1]
-    model = Net(RANK)
-    optimizer = DistributedOptimizer(model, sgd_for("localsgd", model), "localsgd")
-    with warnings_of_any_rank() as printed, optimizer:
-        train(model, optimizer, range(2))
-        if RANK == 0:
-            model.load_state_dict(model.state_dict())
-        optimizer.state_dict()
-    assert len(printed) == 1, printed
-    assert "only some ranks have replaced their weights" in printed[0]
+
+
+def weights_that_rank_0_loads_last_are_the_result():
+    for name in ("allreduce", "diloco", "localsgd", "sgp", "adpsgd"):
+        model, best = Net(RANK), Net(99)
+        with DistributedOptimizer(model, sgd_for(name, model), name) as optimizer:
+            train(model, optimizer, range(2))
+            if RANK == 0:
+                model.load_state_dict(best.state_dict())
+        np.testing.assert_array_equal(flat(model), flat(best), name)
 
 
 def released_states_resume():

@@ -297,8 +297,19 @@ def a_summed_loss_is_reported():
         x = torch.randn(4, 6, generator=torch.Generator().manual_seed(RANK + 9 * step))
         return mse_loss(model(x.double()), x[:, :1].double(), reduction="sum")
 
-    assert "loss is a sum" in warnings_of("allreduce", summed, balanced=True)
-    assert "loss is a sum" in warnings_of("diloco", summed, balanced=True)
+    for name, divides in product(("allreduce", "diloco"), (False, True)):
+        sampler = BalancedSampler(range(64 * SIZE), 4)
+        model, optimizer = create(name, sampler=sampler)
+        with warnings_of_any_rank() as printed, optimizer:
+            for _ in islice(sampler, 1):
+                summed(model, 0).backward()
+                if divides:
+                    model.last.weight.grad /= 4
+                else:
+                    with pytest.raises(LoopError, match="loss is a sum"):
+                        optimizer.step()
+                optimizer.step()
+        assert ("loss is a sum" in " ".join(printed)) == divides
     assert not warnings_of("allreduce", batch_loss, balanced=True)
     assert not warnings_of("allreduce", summed)  # as under DDP
     assert not warnings_of("adpsgd", summed, balanced=True)  # all batches are equal
@@ -317,19 +328,22 @@ def a_summed_loss_is_reported():
         losses.mean() + penalty,
         0.5 * losses.mean() + penalty,
         cross_entropy(y, labels) + y.abs().sum(),
+        (y.mean(0) - 1).square().sum(),
+        total * 0.25 + (weight - 1).square().sum(),
         torch.ones(()),
     ):
         assert not is_summed(loss)
 
 
 def clipping_before_the_average_is_reported():
-    """Other edits commute with the average, and a norm may just be logged."""
+    """A threshold that is not exceeded is harmless, and a norm may just be logged."""
     clippings = (
-        lambda parameters: clip_grad_norm_(parameters, 100.0),
-        lambda parameters: clip_grad_value_(parameters, 100.0),
+        lambda parameters: clip_grad_norm_(parameters, 1e9),
+        lambda parameters: clip_grad_value_(parameters, 1e9),
     )
     harmless = (
         lambda parameters: None,
+        lambda parameters: clip_grad_norm_(parameters, torch.inf),
         lambda parameters: [p.grad.div_(4) for p in parameters],
         lambda parameters: parameters[0].grad.zero_(),
         lambda parameters: get_total_norm([p.grad for p in parameters]),
@@ -342,6 +356,32 @@ def clipping_before_the_average_is_reported():
             optimizer.step()
         assert len(printed) == (edit in clippings and name == "allreduce")
         assert all("replace clip_grad_norm_" in line for line in printed)
+
+
+def clipping_in_a_step_hook_acts_on_the_average():
+    model, optimizer = create("allreduce")
+    optimizer.optimizers[0].register_step_pre_hook(
+        lambda *_: clip_grad_value_(model.parameters(), 0.01)
+    )
+    with optimizer:
+        train(model, optimizer, range(1))
+    plain = Net(0)
+    inner = sgd_for("allreduce", plain, 1e-3)
+    (sum(batch_loss(plain, 0, rank=r) for r in range(SIZE)) / SIZE).backward()
+    clip_grad_value_(plain.parameters(), 0.01)
+    inner.step()
+    torch.testing.assert_close(
+        model.state_dict(), plain.state_dict(), atol=1e-14, rtol=0
+    )
+
+
+def clip_on_one_rank_in_a_later_step(clip):
+    model, optimizer = create("allreduce")
+    with optimizer:
+        train(model, optimizer, range(2))
+        batch_loss(model, 2).backward()
+        clip(model.parameters(), 1e-3 if RANK == 1 else torch.inf)
+        optimizer.step()
 
 
 # --- checkpoints
@@ -473,5 +513,7 @@ if __name__ == "__main__":
         "lone-save": save_on_one_rank_before_a_barrier,
         "uneven-collectives": reduce_in_each_of_unequally_many_steps,
         "early-load": load_before_wrapping,
+        "clipped-norm": partial(clip_on_one_rank_in_a_later_step, clip_grad_norm_),
+        "clipped-value": partial(clip_on_one_rank_in_a_later_step, clip_grad_value_),
     }
     rank_checks.main(globals(), failures)

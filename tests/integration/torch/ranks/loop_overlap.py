@@ -10,7 +10,6 @@ from functools import partial
 import numpy as np
 import pytest
 import torch
-from torch import nn
 from torch.utils.checkpoint import checkpoint
 
 from dsgd_bench.errors import ConfigError
@@ -62,7 +61,7 @@ def irregular(model, optimizer, step):
 
 def clipped(model, optimizer, step):
     plain(model, optimizer, step)
-    nn.utils.clip_grad_norm_(model.parameters(), 0.5)
+    model.last.weight.grad.clamp_(-0.01, 0.01)
 
 
 def edited_through_data(model, optimizer, step):

@@ -22,7 +22,11 @@ import pytest
 import torch
 import torch.distributed.checkpoint as dcp
 from torch import nn
-from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.distributed.checkpoint.state_dict import (
+    get_optimizer_state_dict,
+    get_state_dict,
+    set_state_dict,
+)
 from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 from torch.distributed.fsdp import (
     CPUOffloadPolicy,
@@ -37,7 +41,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import algorithm
 from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.cli.dispatch import main
-from dsgd_bench.errors import ConfigError
+from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch import (
     DistributedOptimizer,
     average_metric,
@@ -445,13 +449,15 @@ def distributed_checkpoints_keep_every_replica():
     for name, make in (("diloco", adamw), ("sgp", NormalizedSGD)):
         with shared_folder() as path:
             model, optimizer = create(name, make)
-            with optimizer, contextlib.redirect_stderr(io.StringIO()) as printed:
+            with optimizer:
                 train(model, optimizer, range(5))
-                weights, state = get_state_dict(model, optimizer)
+                with pytest.raises(LoopError, match="would mix their shards"):
+                    model.state_dict()
+                with optimizer.averaged():
+                    weights = {k: v.clone() for k, v in model.state_dict().items()}
+                state = get_optimizer_state_dict(model, optimizer)
                 dcp.save({"model": weights, "optimizer": state}, checkpoint_id=path)
                 train(model, optimizer, range(5, 8))
-            is_warned = "would mix their shards" in printed.getvalue()
-            assert is_warned == (RANK == 0 and name == "diloco")
             expected = whole(model)
             for resume, is_inside in (
                 (resume_with_set_state_dict, False),
@@ -565,25 +571,17 @@ def evaluate_on_one_rank():
 
 
 def overwrite_a_loaded_replica():
-    """Ends the job: the model of the checkpoint is a mixture of the replicas.
-
-    Loading it in place does no harm, since the optimizer's state is restored later.
-    """
-    with shared_folder() as path:
-        model, optimizer = create("diloco", adamw)
-        with optimizer:
-            train(model, optimizer, range(2))
-            weights, state = get_state_dict(model, optimizer)
-            dcp.save({"model": weights, "optimizer": state}, checkpoint_id=path)
-            own = whole(model)
-            resume_with_set_state_dict(model, optimizer, path)
-            np.testing.assert_array_equal(whole(model), own)
-            copies = {name: tensor.clone() for name, tensor in weights.items()}
-            dcp.load({"model": copies}, checkpoint_id=path)
-            set_state_dict(
-                model, optimizer, model_state_dict=copies, optim_state_dict=state
-            )
-            train(model, optimizer, range(1))
+    """Ends the job: the model of the checkpoint is the average of the replicas."""
+    model, optimizer = create("diloco", adamw)
+    with optimizer:
+        train(model, optimizer, range(2))
+        state = get_optimizer_state_dict(model, optimizer)
+        with optimizer.averaged():
+            copies = {k: v.clone() for k, v in model.state_dict().items()}
+        set_state_dict(
+            model, optimizer, model_state_dict=copies, optim_state_dict=state
+        )
+        train(model, optimizer, range(1))
 
 
 if __name__ == "__main__":
