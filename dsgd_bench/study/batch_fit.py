@@ -18,7 +18,7 @@ def omit_balancing(study: Study) -> Study:
     ConfigError
         If a problem cannot be built.
     """
-    from dsgd_bench.study import plan  # other studies need no problem to be read
+    from dsgd_bench.study import problem_cache  # other studies read no problem
 
     kinds = {trial.algorithm.kind for trial in study.trials}
     balancing = sorted(kind for kind in kinds if ALGORITHMS[kind].balances)
@@ -29,7 +29,7 @@ def omit_balancing(study: Study) -> Study:
         for trial in study.trials
         if trial.algorithm.kind in balancing and trial.problem.settings.get("workload")
     }
-    problems = map(plan.build_problem, examples.values())
+    problems = map(problem_cache.outline_problem, examples.values())
     if not any(extras_of(problem).needs_full_batches for problem in problems):
         return study
     rules = list(study.tables.get("exclude", []))

@@ -108,7 +108,7 @@ def can_time(trial: Trial) -> bool:
     if trial.compute.device != "cpu" or trial.reads_images:
         return False
     is_module = trial.problem.kind == "torch"
-    return not is_module or extras_of(plan.build_problem(trial)).can_run
+    return not is_module or extras_of(problem_cache.outline_problem(trial)).can_run
 
 
 def estimate_evaluation(trial: Trial) -> float:
@@ -191,7 +191,7 @@ def split_trial(
         gradient, evaluation, _ = _time_problem(_isolate_problem(trial).to_json())
     else:
         gradient = trial.compute.seconds
-        problem = plan.build_problem(trial)
+        problem = problem_cache.outline_problem(trial)
         evaluation = gradient * _count_evaluation_gradients(trial, problem)
     cores = _count_cores(trial, machine)
 
@@ -290,7 +290,7 @@ def _isolate_problem(trial: Trial) -> Trial:
     """Return a trial without the settings that do not affect `_time_problem`."""
     return Trial(
         ranks=1,
-        seed=trial.seed,
+        seed=0 if trial.problem.kind == "torch" else trial.seed,  # builds can be slow
         algorithm=AlgorithmSpec(BASELINE),
         problem=structs.replace(trial.problem, batch=trial.rank_batch),
         budget=BudgetSpec(),
@@ -304,7 +304,7 @@ def _isolate_problem(trial: Trial) -> Trial:
 def _time_problem(encoded_trial: str) -> tuple[float, float, int]:
     """Return the seconds of a gradient and of an evaluation, and the model's bytes."""
     trial = Trial.from_json(encoded_trial)
-    problem, sample = plan.build_problem(trial), trial.measure.sample
+    problem, sample = problem_cache.build_for_timing(trial), trial.measure.sample
     x = problem.initial()
     with threadpool_limits(1):
         gradient = time_gradient(problem, trial.rank_batch)

@@ -1,27 +1,34 @@
-"""The problem that planning inspects, of which a process holds one at a time."""
+"""The problem that planning inspects, of which a process holds one at a time.
+
+A workload may take minutes to build, so its outline is kept after it has been released.
+"""
 
 import gc
 import time
-from collections.abc import Hashable
-from dataclasses import dataclass
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, replace
+from typing import cast
 
 import msgspec
 
 from dsgd_bench import problems
-from dsgd_bench.problems.base import extras_of
+from dsgd_bench.problems.base import ProblemExtras, extras_of
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.problem_outline import ProblemOutline
 
 
 @dataclass(frozen=True)
 class _Entry:
-    key: Hashable
+    key: tuple[Hashable, int]
     usage: Usage | None
     problem: problems.Problem
 
 
 _entries: list[_Entry] = []
 _build_seconds: dict[Hashable, list[float]] = {}
+_outlines: dict[Hashable, dict[Usage, ProblemOutline]] = {}
+_checks: set[Hashable] = set()
 
 
 def build_problem(trial: Trial) -> problems.Problem:
@@ -41,7 +48,45 @@ def build_problem(trial: Trial) -> problems.Problem:
         seconds = time.monotonic() - started
         _build_seconds.setdefault(_identify(trial), []).append(seconds)
         _entries.append(_Entry(key, usage, problem))
+        if usage is not None:
+            _outlines.setdefault(_identify(trial), {})[usage] = ProblemOutline(problem)
     return _entries[0].problem
+
+
+def outline_problem(trial: Trial) -> problems.Problem:
+    """Return a trial's problem for reading its attributes, but not for computing.
+
+    A PyTorch problem is built for one seed only, which then stands for all.
+
+    Raises
+    ------
+    ConfigError
+        If the problem cannot be built.
+    """
+    for built, outline in _outlines.get(_identify(trial), {}).items():
+        if _stands_for(outline, built, Usage.in_plan(trial)):
+            return cast(problems.Problem, outline)
+    return build_problem(trial)
+
+
+def build_for_timing(trial: Trial) -> problems.Problem:
+    """Return a problem whose gradients cost as much as the trial's."""
+    for entry in _entries:
+        if entry.usage and entry.key[0] == _identify(trial):
+            extras = extras_of(entry.problem)
+            if _stands_for(extras, entry.usage, Usage.in_plan(trial)):
+                return entry.problem
+    return build_problem(trial)
+
+
+def check_once(
+    trial: Trial, subject: Hashable, check: Callable[[problems.Problem], None]
+) -> None:
+    """Pass a trial's problem to `check`, a workload's once for each `subject`."""
+    key = _identify(trial), subject
+    if trial.problem.kind != "torch" or key not in _checks:
+        check(build_problem(trial))
+        _checks.add(key)
 
 
 def time_build(trial: Trial, *, is_first: bool) -> float:
@@ -63,6 +108,14 @@ def release() -> None:
         gc.collect()  # a PyTorch problem is part of reference cycles
 
 
+def forget() -> None:
+    """Drop the outlines too, since a Python session may have edited its files."""
+    if _outlines:
+        release()
+    _outlines.clear()
+    _checks.clear()
+
+
 def _identify(trial: Trial) -> Hashable:
     """Return a key with the inputs, so that an edited input file is read again."""
     spec = trial.problem
@@ -74,5 +127,13 @@ def _can_reuse(entry: _Entry, key: Hashable, usage: Usage | None) -> bool:
         return False
     if usage is None or entry.usage is None or extras_of(entry.problem).can_run:
         return entry.usage == usage
-    # The batch affects only a module that runs.
-    return (entry.usage.runs, entry.usage.trains) == (usage.runs, usage.trains)
+    return _stands_for(extras_of(entry.problem), entry.usage, usage)
+
+
+def _stands_for(problem: ProblemExtras, built: Usage, wanted: Usage) -> bool:
+    """Return whether probing a module for another usage would tell nothing new."""
+    if not problem.can_run:  # the batch affects only a module that runs
+        return (built.runs, built.trains) == (wanted.runs, wanted.trains)
+    if 1 < built.batch < wanted.batch and not problem.needs_full_batches:
+        wanted = replace(wanted, batch=built.batch)
+    return built == wanted

@@ -3,7 +3,7 @@
 from dsgd_bench.config.rate_scaling import has_unknown_family
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.spec.tuning import Family
-from dsgd_bench.study import plan
+from dsgd_bench.study import plan, problem_cache
 
 
 def find_families(study: Study) -> dict[str, Family]:
@@ -20,6 +20,7 @@ def find_families(study: Study) -> dict[str, Family]:
         plan.estimate_cost(trial)  # it explains a missing PyTorch
         from dsgd_bench.trial.pytorch import factory
 
-        if family := factory.find_family(trial.optimizer, plan.build_problem(trial)):
+        problem = problem_cache.build_problem(trial)
+        if family := factory.find_family(trial.optimizer, problem):
             families[kind] = family
     return families

@@ -2,7 +2,8 @@
 
 import math
 
-from dsgd_bench.study.plan import RECORD_BYTES, TrialCost, build_problem
+from dsgd_bench.study.plan import RECORD_BYTES, TrialCost
+from dsgd_bench.study.problem_cache import outline_problem
 from dsgd_bench.trace import run_lengths
 from dsgd_bench.trial.scoring.snapshot_budget import memory_demand
 
@@ -44,7 +45,7 @@ def _stored_vector_bytes(cost: TrialCost) -> int:
     """Return the size in a checkpoint of one of the algorithm's vectors."""
     if not (parameters := cost.trial.compute.parameters):
         return cost.model_bytes
-    problem = build_problem(cost.trial)
+    problem = outline_problem(cost.trial)
     runs = 2 * problem.dimension  # each trained parameter, and the ballast after it
     return run_lengths.estimate_bytes(runs, parameters, problem.dtype.itemsize)
 
@@ -53,5 +54,5 @@ def _trained_bytes(cost: TrialCost) -> int:
     """Return the size of a snapshot or a saved model, which have no ballast."""
     if not cost.trial.compute.parameters:
         return cost.model_bytes
-    problem = build_problem(cost.trial)
+    problem = outline_problem(cost.trial)
     return problem.dimension * problem.dtype.itemsize

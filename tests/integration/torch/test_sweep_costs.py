@@ -102,3 +102,10 @@ def test_run_advises_once_before_anything_trains(written, monkeypatch, capsys):
     assert output.count(f"dsgd-bench {' '.join(line.split())} --contenders") == 1
     assert "To shorten this" not in output
     assert ("remove these keys" in output) == bool(written)
+
+
+def test_a_plan_builds_the_workload_twice(capsys):
+    counting = 'def make():\n    print("building")\n'
+    Path("mine.py").write_text(WORKLOAD.replace("def make():\n", counting))
+    for _ in range(2):  # the second command must not rely on the first one's build
+        assert plan(SWEEP, capsys).count("building\n") == 2

@@ -14,7 +14,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.errors import StoppedError
 from dsgd_bench.plugins import loader
-from dsgd_bench.study import plan
+from dsgd_bench.study import problem_cache
 from dsgd_bench.study.pilot import revisions
 from dsgd_bench.study.pilot.calibration import calibrate
 from dsgd_bench.study.pilot.runs import _takes_global_batch, list_references
@@ -139,7 +139,7 @@ def test_adams_family_is_that_of_the_built_optimizer(study_with, kind, factor, d
 
     changes = f"optimizer.kind={kind}", "study.ranks=4", "algorithm.kind=sgp"
     (trial,) = calibrate(study_with(*WRITTEN, *changes), PilotSetup(Path("r"))).trials
-    spec, problem = scale_optimizer(trial, 4), plan.build_problem(trial)
+    spec, problem = scale_optimizer(trial, 4), problem_cache.build_problem(trial)
     parameters = factory.named_parameters(problem, problem.initial())
     (optimizer,) = factory.build_optimizers(spec, problem, parameters)
     assert spec.lr == pytest.approx(0.01 * factor)
@@ -147,14 +147,16 @@ def test_adams_family_is_that_of_the_built_optimizer(study_with, kind, factor, d
 
 
 def test_the_output_may_be_logits_and_loss(study_with):
-    problem = plan.build_problem(study_with("problem.workload=mine.py:pair").trials[0])
+    problem = problem_cache.build_problem(
+        study_with("problem.workload=mine.py:pair").trials[0]
+    )
     (result,) = problem.evaluate([problem.initial()])
     assert result.metric == pytest.approx(result.loss)
 
 
 def test_a_summed_loss_has_one_scale_for_every_share_of_a_batch(study_with):
     trial = study_with("problem.workload=mine.py:summed").trials[0]
-    problem = plan.build_problem(trial)
+    problem = problem_cache.build_problem(trial)
     x = problem.initial()
     whole, share = np.zeros_like(x), np.zeros_like(x)
     problem.gradient(x, np.zeros(4, int), whole)

@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench.analysis.probe_checks import Timing
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import form_probes, message_fit, plan
+from dsgd_bench.study import form_probes, message_fit, problem_cache
 from dsgd_bench.study.reuse.stored_probes import StoredProbes
 from tests.support.paths import ROOT
 
@@ -20,7 +20,7 @@ SLOW_NODE = networks.NodeChanges(bandwidth=1e8)
 def read_sweep(monkeypatch):
     def read(parameters, *changes):
         problem = SimpleNamespace(dimension=parameters)
-        monkeypatch.setattr(plan, "build_problem", lambda _: problem)
+        monkeypatch.setattr(problem_cache, "outline_problem", lambda _: problem)
         return read_study("sweep", [*SWEEP, *changes])
 
     return read
