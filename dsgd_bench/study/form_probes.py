@@ -181,8 +181,8 @@ class _Choices:
         is_compared = any(trial.cell.is_per_node for trial in chosen)
         ratios, costs = {}, {}
         for index, trial in enumerate(chosen):
-            if (ratio := self._measure_ratio(trial)) is not None:
-                ratios[index] = trial, ratio
+            if _may_be_needless(trial) and (timing := self._read_timing(trial)):
+                ratios[index] = trial, _measure_ratio(trial, timing)
         idle = node_choice.find_idle(ratios)
         for index, trial in enumerate(chosen):
             if index in idle:
@@ -207,18 +207,6 @@ class _Choices:
         count, width = trial.compute.accumulation, trial.form[1]
         probe = open_forms.build_probe(trial.with_open_form(), count, width)
         return self._probes.read_timing(probe)
-
-    def _measure_ratio(self, trial: Trial) -> float | None:
-        """Return the transfer ratio of a further form, if only its probe can tell."""
-        is_added = trial.cell.addition == "form" and not trial.compute.parameters
-        is_known = search_fit.find_transfer_ratio(trial) is not None
-        if not is_added or is_known or trial.slowdown.links.label:
-            return None
-        timing = self._read_timing(trial)
-        if not (timing and timing.all_reduce and timing.gradient):
-            return None
-        transfer = timing.all_reduce / search_fit.count_transfers(trial)
-        return transfer * trial.compute.accumulation / timing.gradient
 
     def _predict_time(self, trial: Trial) -> float | None:
         """Return a multiple of a chosen form's time to target; None without a probe."""
@@ -308,6 +296,21 @@ class _Choices:
                 )
                 return timings
             pairs.append(pair)
+
+
+def _may_be_needless(trial: Trial) -> bool:
+    """Return whether a trial is a further form for links of unknown speed."""
+    is_added = trial.cell.addition == "form" and not trial.compute.parameters
+    is_known = search_fit.find_transfer_ratio(trial) is not None
+    return is_added and not (is_known or trial.slowdown.links.label)
+
+
+def _measure_ratio(trial: Trial, timing: "Timing") -> float | None:
+    """Return a probe's transfer ratio; a synchronous algorithm times no all-reduce."""
+    if not (timing.all_reduce and timing.gradient):
+        return None
+    transfer = timing.all_reduce / search_fit.count_transfers(trial)
+    return transfer * trial.compute.accumulation / timing.gradient
 
 
 def rank_forms(trial: Trial, choice: FormChoice, timings: Timings) -> list[Trial]:

@@ -49,7 +49,9 @@ def find_losers(costs: Costs) -> dict[int, OmissionReason]:
     return losers
 
 
-def find_idle(ratios: Mapping[int, tuple[Trial, float]]) -> dict[int, OmissionReason]:
+def find_idle(
+    ratios: Mapping[int, tuple[Trial, float | None]],
+) -> dict[int, OmissionReason]:
     """Return the reason for each form whose measured transfer ratio is negligible.
 
     All rows of a condition share one ratio, so that none gets a form that others lack.
@@ -59,7 +61,8 @@ def find_idle(ratios: Mapping[int, tuple[Trial, float]]) -> dict[int, OmissionRe
         conditions[_identify_condition(trial)].append(key)
     idle = {}
     for keys in conditions.values():
-        if median(ratios[key][1] for key in keys) < forms.MIN_LOADED_RATIO:
+        measured = [ratio for key in keys if (ratio := ratios[key][1]) is not None]
+        if measured and median(measured) < forms.MIN_LOADED_RATIO:
             idle |= dict.fromkeys(keys, IDLE_LINKS)
     return idle
 

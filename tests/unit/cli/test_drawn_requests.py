@@ -133,9 +133,10 @@ def check_command(seed):
         (0, "rejected"),  # 40 Gbit/s on a slower network
         (5, "rejected"),  # slow links on one rank
         (27, "rejected"),  # PowerSGD on a padded model
+        (6, "rejected"),  # a size without a gradient time
         (1, "left out"),  # the control under delays
         (4, "left out"),  # slow links on one of two sizes
-        *((seed, "whole") for seed in (2, 6, 8, 10, 11)),
+        *((seed, "whole") for seed in (2, 8, 10, 11)),
     ],
 )
 def test_each_requested_value_is_accounted_for(seed, outcome, tmp_path, monkeypatch):
