@@ -80,7 +80,7 @@ def test_submitted_jobs_do_not_inherit_the_end_of_the_submitting_job(monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [[PILOT], ["--tune", "--set=tune.trials=2"]])
+@pytest.mark.parametrize("options", [[PILOT], ["--tune", "--set=tune.trials=4"]])
 def test_the_job_does_the_work_as_submitted_and_queues_the_trials(
     options, tmp_path, monkeypatch
 ):
