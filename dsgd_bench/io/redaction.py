@@ -27,7 +27,7 @@ _FILE_NAME = re.compile(
 _URL = re.compile(r"\b[a-zA-Z][\w+.-]{0,30}://\S+")
 _URL_LOGIN = re.compile(r"(?<=://)\S+(?=@)")
 _URL_QUERY = re.compile(r"[?#]\S*")
-_PATH_START = r"(?:~[\w.-]+)?/"
+_PATH_START = r"(?:~[\w.-]*)?/"
 _PATH_SETTING = re.compile(rf"((?:[\w@-]+:)*)({_PATH_START}.+)", re.DOTALL)
 _WORD = r"""[^\s:,;'"()\\/]"""
 _PATH_IN_TEXT = re.compile(

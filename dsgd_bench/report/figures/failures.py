@@ -1,6 +1,5 @@
 """Figure of the time under failures by its use, and of the living workers over time."""
 
-import textwrap
 from collections.abc import Iterator, Sequence
 from math import inf
 
@@ -18,7 +17,7 @@ from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS
 from dsgd_bench.analysis.winners import median_of_all_runs
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables.numbers import format_number
@@ -94,7 +93,7 @@ def _plot_times(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
             color=on_bar if total else mpl.rcParams["text.color"],
         )
     names = [
-        textwrap.fill(name_label(c.algorithm), LABEL_CHARACTERS, max_lines=2)
+        wrapping.fill(name_label(c.algorithm), LABEL_CHARACTERS, max_lines=2)
         for c in configs
     ]
     axes.set_yticks(rows, names, size=9)

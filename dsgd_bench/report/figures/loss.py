@@ -1,6 +1,5 @@
 """The figure of every run's loss or metric against time, with its time to target."""
 
-import textwrap
 from functools import partial
 from math import inf, isclose
 from typing import Any, NamedTuple
@@ -18,7 +17,7 @@ from dsgd_bench.analysis.labels import format_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
-from dsgd_bench.report.figures import loss_axis, style, time_axis
+from dsgd_bench.report.figures import loss_axis, style, time_axis, wrapping
 from dsgd_bench.report.figures.drawing import (
     Configs,
     FigureKind,
@@ -123,7 +122,7 @@ def plot_loss(configs: Configs, *, phone: bool = False) -> Figure:
         _plot_target(axes, panel_configs, quantity)
     for axes in list(grid.flat)[len(slowdowns) :]:
         axes.set_visible(False)
-    label = textwrap.fill(f"{quantity.name} of the average model", LABEL_CHARACTERS)
+    label = wrapping.fill(f"{quantity.name} of the average model", LABEL_CHARACTERS)
     for axes in grid[:, 0]:
         axes.set_ylabel(f"{label}\n(log scale)" if scale.log else label)
     _add_legend(figure, styles, controls)
@@ -141,7 +140,7 @@ def _caption(configs: Configs) -> str:
 def _panel_title(config: ConfigSummary, inches: float) -> str:
     """Return the case and slowdown of a panel, wrapped to its width."""
     width = int(TITLE_CHARACTERS_PER_INCH * inches)
-    return textwrap.fill(config.place, width, max_lines=3)
+    return wrapping.fill(config.place, width, max_lines=3)
 
 
 def _add_legend(figure: Figure, styles: style.SeriesStyles, controls: set[str]) -> None:

@@ -1,6 +1,5 @@
 """Winner map figure: the fastest algorithm on a grid of two swept settings."""
 
-import textwrap
 from collections import Counter
 from collections.abc import Iterator
 from math import log
@@ -14,7 +13,7 @@ from matplotlib.patches import Rectangle
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.winners import WinnerCell, WinnerMap, winner_map
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import winners as winners_table
@@ -48,7 +47,7 @@ def plot_winner_map(grid: WinnerMap) -> Figure:
     for (x, y), cell in grid.cells.items():
         color = _tint(styles[cell.winner].color, cell) if cell.winner else EMPTY_COLOR
         column, row = x_values.index(x), y_values.index(y)
-        lines = textwrap.wrap(
+        lines = wrapping.wrap(
             name_label(cell.winner or "not reached"), MAX_LABEL_CHARACTERS
         )
         label = "\n".join(filter(None, (*lines, winners_table.format_gain(cell))))

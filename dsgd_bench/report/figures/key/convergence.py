@@ -1,6 +1,5 @@
 """Key figure of the loss, or the target's other quantity, against time."""
 
-import textwrap
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from math import inf
@@ -13,7 +12,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from dsgd_bench.analysis.winners import median_of_all_runs
 from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
-from dsgd_bench.report.figures import loss, style
+from dsgd_bench.report.figures import loss, style, wrapping
 from dsgd_bench.report.figures.key import cells as grid
 from dsgd_bench.report.figures.key.cells import Cell, Cells
 from dsgd_bench.report.figures.key.panels import (
@@ -80,7 +79,7 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
                 label="target",
             )
         axes.set_title(f"{panel[0].size_label}, {panel[0].condition}")
-        axes.set(xlabel="time [s]", ylabel=textwrap.fill(quantity.name, 18))
+        axes.set(xlabel="time [s]", ylabel=wrapping.fill(quantity.name, 18))
         add_note(axes, _list_remarks(panel, axes.get_xlim()[1]))
 
 

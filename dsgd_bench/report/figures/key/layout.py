@@ -1,6 +1,5 @@
 """Layout of the key figures: each in one column of a paper, or all in one picture."""
 
-import textwrap
 from collections.abc import Sequence
 from itertools import chain
 from typing import Any, NamedTuple
@@ -8,7 +7,7 @@ from typing import Any, NamedTuple
 import matplotlib as mpl
 from matplotlib.figure import Figure, SubFigure
 
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import add_legend
 from dsgd_bench.report.figures.key.cells import MAX_PANELS, Cells, split_conditions
 from dsgd_bench.report.figures.key.panels import KeyFigure, Panels
@@ -116,7 +115,7 @@ def _draw_part(place: SubFigure, part: Part, cells: Cells, *, is_stacked: bool) 
     characters = int(TITLE_CHARACTERS_PER_INCH * (panel_inches - PANEL_GAP_INCHES))
     for axes in grid.flat:
         title = axes.get_title(mpl.rcParams["axes.titlelocation"])
-        axes.set_title(textwrap.fill(title, characters, max_lines=4))
+        axes.set_title(wrapping.fill(title, characters, max_lines=4))
         # Ticks are created during saving, when `PRINT_PARAMS` no longer apply.
         axes.tick_params(labelsize=TICK_POINTS, length=2, width=0.5, pad=2)
         axes.label_outer()
@@ -142,5 +141,5 @@ def _add_legend(figure: Figure, cells: Cells) -> None:
         for name in dict.fromkeys([*(cell.name for cell in ordered), *lines])
         if name in lines and not name.startswith("_child")
     ]
-    labels = [textwrap.fill(name, LEGEND_CHARACTERS) for name in names]
+    labels = [wrapping.fill(name, LEGEND_CHARACTERS) for name in names]
     add_legend(figure, [lines[name] for name in names], labels)

@@ -1,6 +1,5 @@
 """The parts that all key figures share: their interface, line styles and notes."""
 
-import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from math import nan
@@ -15,7 +14,7 @@ from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.answer.grid import MISSED, REACHED
 from dsgd_bench.report.export.fields import Record
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import label_log_axis
 from dsgd_bench.report.figures.key.cells import Cell, Cells, split_algorithms
 
@@ -120,7 +119,7 @@ def add_note(axes: Axes, names_by_remark: Mapping[str, Sequence[str]]) -> None:
     lines = []
     for remark, names in names_by_remark.items():
         lines.append("missed the target:" if remark == MISSED else f"{remark}:")
-        listed = textwrap.wrap(
+        listed = wrapping.wrap(
             ", ".join(names), NOTE_CHARACTERS, break_on_hyphens=False
         )
         is_long = len(listed) > MAX_NOTE_LINES and len(names) > 1

@@ -1,6 +1,5 @@
 """The second figure of a report: a few steps of the ranks under the two leaders."""
 
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from pathlib import Path
@@ -17,7 +16,7 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer import main_table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.export.fields import FieldHeading, Record
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import add_legend
 from dsgd_bench.trace.reader import open_trace
 
@@ -122,7 +121,7 @@ def draw(timeline: Timeline, inches: float = 11.0) -> Figure:
         used.update(colors)
         axes.add_collection(PolyCollection(boxes, facecolors=colors, linewidths=0))
         axes.set_title(
-            textwrap.fill(f"{config.name}, o{timeline.place[1:]}", int(9.5 * inches))
+            wrapping.fill(f"{config.name}, o{timeline.place[1:]}", int(9.5 * inches))
         )
         axes.set_yticks([0, len(ranks) - 1], [str(ranks[0]), str(ranks[-1])])
         axes.set_ylabel("worker" if run.trial.ranks_per_worker > 1 else "rank")

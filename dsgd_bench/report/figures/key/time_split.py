@@ -1,6 +1,5 @@
 """The figure of the causes: each algorithm's time to target, split by cause."""
 
-import textwrap
 from collections.abc import Iterator, Sequence
 from math import inf
 from typing import NamedTuple
@@ -19,7 +18,7 @@ from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, result_lines, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.export.fields import FieldHeading, Record
-from dsgd_bench.report.figures import style
+from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import add_legend
 
 NAME = "why"
@@ -151,7 +150,7 @@ def draw(panels: Sequence[Panel], per_row: int = PANELS_PER_ROW) -> Figure:
     panels = panels[:MAX_PANELS]
     rows = -(-len(panels) // per_row)
     columns = -(-len(panels) // rows)
-    names = [textwrap.fill(bar.name, LABEL_CHARACTERS) for bar in panels[0].bars]
+    names = [wrapping.fill(bar.name, LABEL_CHARACTERS) for bar in panels[0].bars]
     lines = max(name.count("\n") + 1 for name in names)
     height = rows * (MARGIN_INCHES + BAR_INCHES * len(names) * (1 + lines) / 2)
     width = LABEL_INCHES + PANEL_INCHES * max(columns, 1.8)
@@ -241,7 +240,7 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
     text = result_lines.summarize_result(result)
     if result.basis is Basis.SIMULATED_SEEDS:  # the bars of one run may disagree
         text = f"on {result.seeds} seeds: {text}"
-    text = textwrap.fill(text, TITLE_CHARACTERS)
+    text = wrapping.fill(text, TITLE_CHARACTERS)
     axes.annotate(
         text,
         (0, 1),
@@ -252,7 +251,7 @@ def _add_titles(axes: Axes, column: Column, *, has_sizes: bool) -> None:
         size=9.5,
     )
     pad = 8 + 12 * len(text.split("\n"))
-    axes.set_title(textwrap.fill(place, TITLE_CHARACTERS - 6), pad=pad)
+    axes.set_title(wrapping.fill(place, TITLE_CHARACTERS - 6), pad=pad)
 
 
 def records(panels: Sequence[Panel]) -> Iterator[Record]:
