@@ -138,8 +138,9 @@ def describe_mismatch(study: Study, node_sizes: Sequence[int]) -> str:
     needed, size = max(trial.mpi_ranks for trial in study.trials), sum(node_sizes)
     if size in (0, needed) or not study.tables or nodes.is_sized_by_nodes(study):
         return ""
-    if needed < size and all(map(needs_own_gpus, study.trials)):
-        return ""  # the further ranks may have no GPU of their own
+    is_measured = all(x.protocol and x.compute.mode == "measured" for x in study.trials)
+    if needed < size and (is_measured or all(map(needs_own_gpus, study.trials))):
+        return ""  # the further ranks may have no core or GPU of their own
     return (
         f"study {study.name} uses {'only ' * (needed < size)}{needed} ranks, but the "
         f"job has {size}: add {ALL_RANKS_OPTION} to run it on {size}"
