@@ -75,7 +75,7 @@ def test_measured_and_simulated_trials_get_separate_tables(
     assert [len(item["points"]) for item in studies] == [1, 2]
 
 
-NETWORK = '[network]\npreset = "ethernet-100"\nfar = { latency = 1e-3 }\n'
+NETWORK = '[network]\npreset = "ethernet-100"\ninter_node = { latency = 1e-3 }\n'
 
 
 @pytest.mark.slow

@@ -98,7 +98,9 @@ def test_a_group_can_write_all_results_under_its_umask(dsgd_bench):
 
 @pytest.mark.slow
 def test_rejects_links_of_an_unknown_host(dsgd_bench):
-    machine = dsgd_bench.machine("[links]\nrate = 1e9\nhosts = { nowhere = 1e8 }\n")
+    machine = dsgd_bench.machine(
+        "[links]\nbandwidth = 1e9\nhosts = { nowhere = 1e8 }\n"
+    )
     process = dsgd_bench("run", dsgd_bench.study(), "--machine", machine)
     assert process.returncode == 1
     message = process.stdout + process.stderr

@@ -43,7 +43,7 @@ def test_import_loads_no_submodule():
 
 def test_all_public_names_are_available():
     names = {*functions.__all__, *recommender.__all__, "__version__"}
-    names |= {"tune", "efficiency"}
+    names |= {"tune", "efficiency", "Conditions"}
     assert {*dir(db)} == names
     assert db.tune is tuning.tune
     for module in (functions, recommender):

@@ -89,11 +89,14 @@ def test_an_algorithm_that_compresses_has_no_large_messages():
     assert [trial.compute.parameters for trial in study.trials] == [0, 0]
 
 
-@pytest.mark.parametrize(("bandwidth", "count"), [(200e9, 1), (0.5e9, 4)])
-def test_known_links_need_one_accumulation(bandwidth, count):
+@pytest.mark.parametrize(("bandwidth", "counts"), [(200e9, (2, 1)), (0.5e9, (4, 4))])
+def test_known_links_need_one_accumulation(bandwidth, counts):
     network = {"preset": "ethernet-10", "inter_node": {"bandwidth": bandwidth}}
     trials = list_large(read_study(STUDY | {"network": network}))
-    assert list_forms(trials) == [("allreduce-bucketed", count), ("osgp", count)]
+    assert list_forms(trials) == [
+        ("allreduce-bucketed", counts[0]),
+        ("osgp", counts[1]),
+    ]
 
 
 @pytest.mark.parametrize(

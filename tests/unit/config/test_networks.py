@@ -42,7 +42,7 @@ def test_keys_override_a_preset_at_any_depth(tmp_path):
 
 def test_presets_and_keys_are_swept(tmp_path):
     table = '[network]\npreset = ["ethernet-10", "ethernet-100"]\n'
-    table += "wire_bytes = [0, 1000]\nfar = { latency = [1e-6, 2e-6] }\n"
+    table += "wire_bytes = [0, 1000]\ninter_node = { latency = [1e-6, 2e-6] }\n"
     trials = read(tmp_path, table).trials
     actual = {
         (t.network.name, t.network.wire_bytes, t.network.inter_node.latency)

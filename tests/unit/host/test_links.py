@@ -22,7 +22,7 @@ def test_links_are_read_from_provenance_by_host():
 @pytest.mark.usefixtures("few_figures")
 def test_machine_file_defines_links_and_rejects_invalid_bandwidths(tmp_path):
     path = tmp_path / "m.toml"
-    path.write_text("[links]\nrate = 200e6\nhosts = { host3 = 20e6 }\n")
+    path.write_text("[links]\nbandwidth = 200e6\nhosts = { host3 = 20e6 }\n")
     links = read_machine(path).links
     assert (links.bandwidth, links.hosts) == (200e6, {"host3": 20e6})
     for text in ("rate = 'fast'", "speed = 1.0", "hosts = { host3 = 0 }"):

@@ -39,9 +39,10 @@ from tests.support.studies.network_studies import read
             'spines has no effect .* set the kind to "fat-tree",',
         ),
         ("background = { share = 0.9 }", "background.share has no effect"),
-        ("ranks_per_node = 64\n[slowdown.links]\nrate = 1e6", "ranks are on one"),
+        ("ranks_per_node = 64\n[slowdown.links]\nbandwidth = 1e6", "ranks are on one"),
         (
-            'ranks_per_node = 2\n[slowdown.links]\nrate = 1e6\npairs = ["1-2", "2-3"]',
+            "ranks_per_node = 2\n[slowdown.links]\nbandwidth = 1e6\n"
+            'pairs = ["1-2", "2-3"]',
             "contains 2-3, but both ranks are on one simulated node",
         ),
         (
