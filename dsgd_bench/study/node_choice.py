@@ -59,7 +59,7 @@ def find_idle(
     conditions = defaultdict(list)
     for key, (trial, _) in ratios.items():
         conditions[_identify_condition(trial)].append(key)
-    idle = {}
+    idle: dict[int, OmissionReason] = {}
     for keys in conditions.values():
         measured = [ratio for key in keys if (ratio := ratios[key][1]) is not None]
         if measured and median(measured) < forms.MIN_LOADED_RATIO:

@@ -34,6 +34,7 @@ from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.cells import form_choice, open_forms, protocols, resolve
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report import read_report
+from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.message_fit import fit_to_model
 from dsgd_bench.study.pilot.baseline import search_rate
@@ -179,7 +180,7 @@ def compare_rows(path: Path) -> Iterator[Record]:
     probed = read_answer(path)[LARGE].rows
     accumulations = {x.trial.algorithm: x.trial.accumulation for x in probed}
     simulations = Simulations(path.parent / "simulations")
-    study = fit_to_model(read_study(path, OVERRIDES), networks.DEFAULT_PRESET)
+    study = fit_to_model(read_study(path, OVERRIDES), DEFAULT_PRESET)
     study = calibrate(study, PilotSetup(path.parent / "results"))
     piloted, rows = resolve.read_searches(study.tables), defaultdict(list)
 
