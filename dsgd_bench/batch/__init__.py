@@ -28,8 +28,8 @@ class JobVariables:
     tasks, rank : str
         Variables with the number of ranks that the batch system's own launcher started,
         and the rank of this process.
-    tasks_per_node : str
-        Variable with the number of tasks on each node, in Slurm's form "2(x3),1".
+    tasks_per_node, cpus_per_node : str
+        Variables with the tasks and the CPUs on each node, in Slurm's form "2(x3),1".
     requested_tasks : tuple of str
         Variables of which one is set if the job asked for a number of tasks.
     prefix : str
@@ -49,6 +49,7 @@ class JobVariables:
     tasks: str = ""
     rank: str = ""
     tasks_per_node: str = ""
+    cpus_per_node: str = ""
     requested_tasks: tuple[str, ...] = ()
     prefix: str = ""
     launchers: Mapping[str, str] = field(default_factory=dict)

@@ -65,8 +65,8 @@ def requested_tasks() -> tuple[int, ...]:
 
 
 def list_job_cpus() -> tuple[int, ...]:
-    """Return the CPUs on each node of the enclosing Slurm job; empty if unknown."""
-    return _read_counts("SLURM_JOB_CPUS_PER_NODE")
+    """Return the CPUs on each node of the enclosing batch job; empty if unknown."""
+    return _read_counts(job_env.job_variables().cpus_per_node)
 
 
 def _read_counts(variable: str) -> tuple[int, ...]:

@@ -8,7 +8,6 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import allocated_gpus, gpus
 from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.cells import protocols
-from dsgd_bench.config.standard.benchmark import BENCHMARK
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment, job_gpus
 from dsgd_bench.io import printing
@@ -101,7 +100,7 @@ def check_job_uses_gpus(study: Study, machine: Machine, *, is_new_job: bool) -> 
 
     if missing := _find_missing_library(study):
         remedy = f"the GPUs need {missing}"
-    elif BENCHMARK in study.tables or _moves_to_gpus(study, machine):
+    elif study.trials[0].benchmark or _moves_to_gpus(study, machine):
         return
     elif any(trial.compute.mode == "emulated" for trial in study.trials):
         remedy = (

@@ -14,6 +14,7 @@ VARIABLES = JobVariables(
     tasks="SLURM_STEP_NUM_TASKS",
     rank="SLURM_PROCID",
     tasks_per_node="SLURM_TASKS_PER_NODE",
+    cpus_per_node="SLURM_JOB_CPUS_PER_NODE",
     requested_tasks=("SLURM_NTASKS", "SLURM_NTASKS_PER_NODE"),
     cpus="SLURM_CPUS_ON_NODE",
     prefix="SLURM_",

@@ -17,7 +17,7 @@ WAIT_FOR_GO_FILE = "for _ in {1..3000}; do [ -e go ] && break; sleep 0.02; done\
 def test_runs_jobs_one_at_a_time_in_submission_order(queue: Queue) -> None:
     queue.submit("a", f"say begins; {WAIT_FOR_GO_FILE} say ends")
     queue.submit("b", "say runs; exit 3")
-    queue.submit("c", "say runs")
+    queue.submit("c", "say runs; exit 4")  # a missed target is a result
     wait_until(queue.lines)
     assert queue.states() == {"a": "running", "b": "pending", "c": "pending"}
     (queue.folder / "go").touch()
