@@ -87,29 +87,6 @@ def start_time(run: RunMetrics) -> str:
     return str(find_value(run.provenance, "time_utc") or "")
 
 
-def compare_runs(
-    before: Iterable[RunMetrics], after: Iterable[RunMetrics], tolerance: float = 0.0
-) -> list[TimeChange]:
-    """Compare the configurations common to two sets of runs; see `compare_groups`.
-
-    Parameters
-    ----------
-    before, after : iterable of RunMetrics
-        Runs that did not fail.
-    tolerance : float
-        Tolerated slowdown as a fraction: 0.05 is 5 %.
-    """
-    return compare_groups(pair_configs(before, after), tolerance)
-
-
-def pair_configs(
-    before: Iterable[RunMetrics], after: Iterable[RunMetrics]
-) -> list[tuple[RunGroup, RunGroup]]:
-    """Return the earlier and the later runs of each common configuration."""
-    earlier, later = group_by_config(before), group_by_config(after)
-    return [(earlier[key], later[key]) for key in later if key in earlier]
-
-
 def compare_groups(
     pairs: Sequence[tuple[RunGroup, RunGroup]], tolerance: float = 0.0
 ) -> list[TimeChange]:

@@ -9,8 +9,8 @@ The hash also covers the user's modules that the plug-in imports, and the trial 
 them too. `pin` finds those of import statements, and `add_built_modules` adds those
 that building a problem has loaded. The code runs in a `project.Project`.
 
-Code is loaded only after `pin`, `trust` or `trust_if_unchanged` has allowed it. Reading
-results never calls these functions.
+Code is loaded only after `pin` or `trust` has allowed it. Reading results never calls
+these functions.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ import re
 import sys
 import traceback
 from collections.abc import Iterable, Mapping
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -250,21 +250,6 @@ def freeze(sources: Iterable[PluginSource]) -> None:
 def trusted_sources() -> dict[str, PluginSource]:
     """Return the sources that this process may run, for a process that it starts."""
     return dict(_trusted_sources)
-
-
-def trust_if_unchanged(sources: Mapping[str, PluginSource]) -> None:
-    """Trust those sources whose file or module is on this machine, unchanged.
-
-    This imports packages that the sources name. Never call it to read results.
-    """
-    for digest, source in sources.items():
-        if digest not in _trusted_sources:
-            with suppress(ConfigError):
-                texts = {source.place: source.text}
-                for file, text in source.siblings.items():
-                    texts[str(Path(source.place).parent / file)] = text
-                if all(_read_source_text(x) == text for x, text in texts.items()):
-                    _trusted_sources[digest] = source
 
 
 def _digest_of(name: str) -> str:

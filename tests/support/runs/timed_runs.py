@@ -10,6 +10,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TargetMetrics,
 )
+from dsgd_bench.analysis.regressions import compare_groups, group_by_config
 from tests.support.runs import synthetic
 
 STUDIES = 2000
@@ -41,3 +42,9 @@ def timed_runs(kind, times, **options):
 
 def summarize_runs(*groups):
     return compare_configs(group_runs(run for group in groups for run in group))
+
+
+def compare_runs(before, after, tolerance=0.0):
+    earlier, later = group_by_config(before), group_by_config(after)
+    pairs = [(earlier[key], later[key]) for key in later if key in earlier]
+    return compare_groups(pairs, tolerance)

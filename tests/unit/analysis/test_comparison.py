@@ -10,7 +10,6 @@ from dsgd_bench.analysis import winners
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs, keeps_step
 from dsgd_bench.analysis.leader import measure_lead
-from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.analysis.stats.paired import Significance
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
@@ -18,7 +17,7 @@ from dsgd_bench.spec.trial import OptimizerSpec
 from tests.support.runs import synthetic, tuned_runs
 from tests.support.runs.run_metrics import OVERHEAD_SECONDS, metrics_of
 from tests.support.runs.synthetic import COMPUTE_SECONDS
-from tests.support.runs.timed_runs import summarize_runs, timed_runs
+from tests.support.runs.timed_runs import compare_runs, summarize_runs, timed_runs
 
 
 @pytest.mark.usefixtures("few_figures")

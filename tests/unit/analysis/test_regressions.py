@@ -8,11 +8,10 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
-from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.analysis.stats.paired import Significance
 from tests.support.runs import synthetic
 from tests.support.runs.regression_runs import CONFIGS, REPEATS, config_runs
-from tests.support.runs.timed_runs import timed_runs
+from tests.support.runs.timed_runs import compare_runs, timed_runs
 
 
 def test_control_that_misses_is_not_a_regression():

@@ -14,7 +14,6 @@ from dsgd_bench.graphs import make
 from dsgd_bench.plugins import loader
 from dsgd_bench.plugins.registry import _entry_points
 from dsgd_bench.slowdowns import kind_of
-from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 
 SGD = '''"""Descends alone."""
@@ -80,20 +79,6 @@ def test_rank_runs_the_source_stored_in_the_trial(study, tmp_path):
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
     )
     assert done.stdout == "Descends alone.\n"
-
-
-def test_stored_source_is_trusted_only_if_unchanged_on_disk(tmp_path):
-    ours = tmp_path / "ours.py"
-    ours.write_text("def f(): yield 1")
-    there = PluginSource(str(ours), "def f(): yield 1")
-    changed = PluginSource(str(ours), "def f(): yield 2")
-    gone = PluginSource(str(tmp_path / "gone.py"), "def f(): yield 3")
-    loader.trust_if_unchanged(
-        {"0000000a": there, "0000000b": changed, "0000000c": gone}
-    )
-    known = [loader.is_trusted(f"f@0000000{digit}") for digit in "abc"]
-    assert known == [True, False, False]
-    assert ALGORITHMS.get("f@0000000b") is None
 
 
 @pytest.mark.parametrize(

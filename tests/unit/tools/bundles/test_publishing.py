@@ -11,7 +11,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import provenance
 from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
@@ -25,6 +24,7 @@ from tests.support.paths import DATA
 from tests.support.runs import synthetic
 from tests.support.runs.bundle_files import STUDY, read_members
 from tests.support.runs.private_results import MACHINE, private_markers, save
+from tests.support.runs.timed_runs import compare_runs
 
 pytestmark = pytest.mark.usefixtures("no_figures")
 

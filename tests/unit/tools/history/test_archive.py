@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.cli import dispatch
 from dsgd_bench.errors import TraceError
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
 from dsgd_bench.tools.history import archive, provenance_diff, run_set
 from tests.support.paths import DATA, ROOT
 from tests.support.runs import synthetic
+from tests.support.runs.timed_runs import compare_runs
 
 DAYS = {"a": "2026-12-01T03:00:00Z", "b": "2026-12-02T03:00:00Z"}
 

@@ -2,9 +2,8 @@
 
 import pytest
 
-from dsgd_bench.analysis.regressions import compare_runs
 from dsgd_bench.tools.history.regression_table import comparison_table, group_by_study
-from tests.support.runs.timed_runs import timed_runs
+from tests.support.runs.timed_runs import compare_runs, timed_runs
 
 
 @pytest.mark.parametrize(
