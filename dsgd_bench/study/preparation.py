@@ -22,6 +22,7 @@ from dsgd_bench.study import (
     batch_fit,
     gpu_fit,
     message_fit,
+    problem_cache,
     requested_gpus,
     size_fit,
 )
@@ -85,6 +86,7 @@ def prepare_study(
     ConfigError
         If the study does not suit the site, or its pilot cannot give an answer.
     """
+    problem_cache.forget()
     machine, is_measured = site.machine, site.nodes_of != "network"
     if fits_job:
         study = _skip_oversized(study, site)

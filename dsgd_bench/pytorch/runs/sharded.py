@@ -169,7 +169,7 @@ class ShardedRun(DistributedRun):
             "save it inside averaged(), and resume from the DistributedOptimizer's "
             "state"
         )
-        every = self._settings.spec.settings.get("every")
+        every = self._settings.spec.settings.get("every", 0)
         averages = every and self._settings.algorithm.traffic == "all-reduce"
         if not averages or self.steps % every:
             raise LoopError(message)

@@ -48,5 +48,5 @@ def test_mistakes(job, ranks, check):
     assert result.returncode
     assert FAILURES[check] in result.stderr
     if check not in BLOCKED_IN_GLOO:
-        assert ("Traceback" in result.stderr) == check.startswith(("early", "clipped"))
+        assert ("Traceback" in result.stderr) == (check == "early-load")
     assert "not all ranks ended" not in result.stderr
