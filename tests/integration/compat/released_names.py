@@ -11,7 +11,15 @@ from dsgd_bench.trace.variables import RENAMED_VARIABLES
 FORMER_KEYS = {*RENAMED_VARIABLES, "former_names"}
 """The keys that summaries up to version 11 have beside the current ones."""
 
-DATA_KEYS = {"provenance", "progress", "statuses", "cost", "what_if", "settings"}
+DATA_KEYS = {
+    "warnings",
+    "provenance",
+    "progress",
+    "statuses",
+    "cost",
+    "what_if",
+    "settings",
+}
 """JSON objects whose keys depend on the machine, the study or the outcome."""
 
 

@@ -74,7 +74,7 @@ def test_a_report_keeps_its_figures_keys_and_columns(name, capsys):
     released = figures_of_merit(Path(f"{name}.fom").read_text())
     assert {key: printed.get(key) for key in released} == released
     assert set(keys) <= set(json_keys(summary))
-    assert set(columns) <= set(csv_rows(table)[0])  # the positions are those of 0.3.0
+    assert set(columns) <= set(csv_rows(table)[0])
 
 
 @pytest.mark.slow
