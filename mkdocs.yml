@@ -33,6 +33,7 @@ nav:
       - Packaging and test harnesses: contrib/README.md
   - Method:
       - How we measure and compare: docs/explanation/measuring.md
+      - Reuse of finished trials: docs/explanation/reuse.md
       - The simulator and its errors: docs/explanation/simulator.md
   - Results:
       - The sweep: docs/results/sweep.md

@@ -30,6 +30,8 @@ def pytest_configure() -> None:
     os.environ["DSGD_BENCH_MAX_PROCESSES"] = "1"
     # Only the tests of the estimated speedups pay for their seeds.
     os.environ["DSGD_BENCH_SIMULATED_SEEDS"] = "0"
+    # Parallel tests disturb each other's trials.
+    os.environ["DSGD_BENCH_DISTURBED_REPEATS"] = "0"
 
 
 @pytest.fixture(scope="session")

@@ -261,6 +261,7 @@ def summarize(trace: "Trace") -> RunMetrics:
             limits=limits,
             loop=LoopMetrics.of(trace) if trace.trial.is_user_loop else None,
             marked=marker_metrics(trace),
+            trace_format=trace.schema,
         )
         if not search_fit.is_near_search(
             trace.trial, run.traffic.model_bytes or 0, run.target.all_reduce

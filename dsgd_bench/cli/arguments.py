@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
@@ -144,6 +145,30 @@ def add_results_option(command: argparse.ArgumentParser) -> None:
         default=Path("results"),
         help="root folder for results, with one subfolder per study (default: results)",
     )
+
+
+def add_rerun_disturbed_option(command: argparse.ArgumentParser) -> None:
+    """Add ``--rerun-disturbed`` to a command that measures."""
+    command.add_argument(
+        "--rerun-disturbed",
+        action="store_true",
+        help="also repeat the trials that earlier commands have left disturbed, or "
+        "whose form a faulty probe chose; the old results are moved aside",
+    )
+
+
+def format_command_line(arguments: argparse.Namespace) -> str:
+    """Return the command as typed, to which a report can add ``--rerun-disturbed``.
+
+    It is empty inside an MPI job, because the launcher and its options are unknown.
+    """
+    from dsgd_bench.host import environment
+
+    if environment.is_rank():
+        return ""
+    omitted = ("--rerun-disturbed", "--failed", "--pilot-job=")
+    words = [x for x in arguments.command_words if not x.startswith(omitted)]
+    return shlex.join(["dsgd-bench", *words])
 
 
 def add_mllog_option(command: argparse.ArgumentParser) -> None:

@@ -2,7 +2,6 @@
 
 import argparse
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from dsgd_bench.cli import sweep_costs
@@ -151,7 +150,7 @@ def _advise(
     study: Study, arguments: argparse.Namespace, setup: PilotSetup, total: float | None
 ) -> Iterator[str]:
     """Yield a line for each remedy that helps, with the duration that remains."""
-    for remedy in _list_remedies(study, arguments.set, setup.results):
+    for remedy in _list_remedies(study, arguments.set):
         line = f"    {remedy.options}  # {remedy.effect}"
         if total is None or not remedy.changes:
             yield line
@@ -166,13 +165,11 @@ def _advise(
             yield f"{line}; about {format_roughly(shorter)}"
 
 
-def _list_remedies(
-    study: Study, given: Sequence[str], results: Path
-) -> Iterator[Remedy]:
+def _list_remedies(study: Study, given: Sequence[str]) -> Iterator[Remedy]:
     """Yield the remedies that do not conflict with the `given` overrides."""
     *_, part = problem_parts.list_unpiloted(study).values()
     reference, open_keys = list_references(part)[0], resolve.list_for_pilot(part)
-    steps = read_steps(calibration.with_target_steps(part, results))
+    steps = read_steps(calibration.with_target_steps(part))
     if steps and resolve.TARGET in open_keys:
         steps = max(1, steps // BUDGET_DIVISOR)
         changes = [f"tune.target_steps={steps}"]

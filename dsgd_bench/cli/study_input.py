@@ -115,7 +115,11 @@ def _load_study(
         raise
     if getattr(arguments, "tune", False):  # before any pilot or job
         open_forms.check_tunable(study)
-    return study
+    if "results" not in arguments:
+        return study
+    from dsgd_bench.study.reuse import review
+
+    return review.begin_command(study, arguments.results)
 
 
 def describe_site(arguments: argparse.Namespace) -> "Site":

@@ -5,10 +5,10 @@ their content is embedded in the trial when the study is read.
 """
 
 import os
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, lru_cache
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -20,18 +20,13 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import input_files, printing
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import join_first
-from dsgd_bench.plugins import loader
+from dsgd_bench.plugins import loader, opened_files
 from dsgd_bench.problems.registry import user_arguments
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import ProblemSpec, Trial
 
-OUTPUT_WORDS = frozenset(("out", "output", "log", "cache", "save", "tmp", "scratch"))
-"""A plug-in setting with one of these words in its name is not an input."""
-
-DIRECTORY_WORDS = frozenset(
-    ("dir", "directory", "folder", "path", "root", "data", "dataset")
-)
-"""A plug-in setting with one of these words in its name may name a directory."""
+NATIVE_SUFFIXES = (".h5", ".hdf5", ".nc", ".parquet", ".arrow", ".mdb")
+"""Data files that libraries open in native code, where no build shows their use."""
 
 MAX_LISTED_FILES = 5
 
@@ -41,11 +36,34 @@ _noted: set[tuple[Path, str]] = set()
 _submitted: dict[Path, Sequence[Trial]] = {}
 """The store and the trials of the enclosing `as_submitted`, if any."""
 
+_kept: dict[tuple[str, str], bool] = {}
+"""The argument of `keep_arguments`."""
+
+
+def classify_arguments(trials: Iterable[Trial]) -> dict[tuple[str, str], bool]:
+    """Return whether each section and text of `candidate_paths` is a trial's input."""
+    found: dict[tuple[str, str], bool] = {}
+    for trial in trials:
+        for section, _, text in candidate_paths(trial):
+            found.setdefault((section, text), False)
+        found |= {(file.section, file.path): True for file in trial.inputs}
+    return found
+
+
+def keep_arguments(arguments: Mapping[tuple[str, str], bool]) -> None:
+    """Take these arguments of the user's code as inputs, or not, whatever builds show.
+
+    A results folder thus keeps its ids, although a later build only reads its cache.
+    """
+    _kept.clear()
+    _kept.update(arguments)
+
 
 @contextmanager
 def as_submitted(trials: Sequence[Trial], store: Path) -> Iterator[None]:
     """Let the studies that are read in the block have the inputs of a job's trials."""
     _submitted[store] = trials
+    keep_arguments(classify_arguments(trials))
     try:
         yield
     finally:
@@ -96,7 +114,8 @@ def with_inputs(trials: Iterable[Trial]) -> tuple[Trial, ...]:
     def inputs_of(trial: Trial) -> Iterator[InputFile]:
         for section, setting, text in candidate_paths(trial):
             path = resolve(input_files.apply_redirects(text), trial)
-            if path and _is_input(setting, text, path) and hash_once(path):
+            is_input = path and _is_input(trial, section, setting, text, path)
+            if path and is_input and hash_once(path):
                 file = InputFile(section, text, hash_once(path))
                 yield structs.replace(file, reading=_reading(trial, file, path) or 0)
 
@@ -123,18 +142,18 @@ def resolve(text: str, trial: Trial) -> Path | None:
     return next(filter(os.path.exists, paths), None)
 
 
-def names_input(setting: str, text: str, trial: Trial) -> bool:
+def names_input(section: str, setting: str, text: str, trial: Trial) -> bool:
     """Return whether one of the `candidate_paths` is an input, hashed or not."""
     path = resolve(text, trial)
-    return path is not None and _is_input(setting, text, path)
+    return path is not None and _is_input(trial, section, setting, text, path)
 
 
 def watch_directories(trial: Trial) -> None:
     """Have the caches recorded that the user's code writes into its input folders."""
-    for section, setting, text in candidate_paths(trial) if trial.sources else ():
+    for section, _, text in candidate_paths(trial) if trial.sources else ():
         path = resolve(input_files.apply_redirects(text), trial)
         is_folder = section == "problem" and path and path.is_dir()
-        if path and is_folder and _is_input(setting, text, path):
+        if path and is_folder and not _holds_working_folder(path):
             input_files.watch(text, path)
 
 
@@ -260,27 +279,47 @@ def _nested_strings(value: Any, setting: str = "") -> Iterator[tuple[str, str]]:
             yield from _nested_strings(item, setting)
 
 
-def _is_input(setting: str, text: str, path: Path) -> bool:
-    name_parts = set(re.split(r"[\W_]+", setting.lower()))
-    if name_parts & OUTPUT_WORDS:
+def _is_input(trial: Trial, section: str, setting: str, text: str, path: Path) -> bool:
+    """Return whether an existing path is read, and not written or named by chance."""
+    if path.is_dir() and _holds_working_folder(path):
         return False
-    if not path.is_dir():
+    problem = trial.problem
+    is_users = loader.is_pinned(problem.kind) or setting != "file"
+    if not (trial.sources and (is_users or setting in user_arguments(problem))):
+        return True  # a built-in component reads it
+    if (section, text) in _kept:
+        return _kept[section, text]
+    if section != "problem":  # no build shows what it does
+        return "/" in text or not path.is_dir()
+    opened = opened_files.of_problem(trial)
+    absolute = Path(os.path.abspath(path))  # noqa: PTH100 (as `opened` has it)
+    return (
+        _is_read(absolute, opened) if path.is_dir() else absolute not in opened.written
+    )
+
+
+def _is_read(directory: Path, opened: opened_files.OpenedFiles) -> bool:
+    """Return whether a build has read data in a directory, as far as it shows."""
+    read = {x for x in opened.built - opened.written if x.is_relative_to(directory)}
+    if read:  # a package may have the name of an argument's value
+        return any(file.suffix != ".py" for file in read)
+    if any(file.is_relative_to(directory) for file in opened.written):
+        return False
+    if any(folder.is_relative_to(directory) for folder in opened.listed):
         return True
-    # A word such as "tests" may match a directory by chance, and the working directory
-    # holds results and much else that changes between runs.
-    named_as_directory = "/" in text or bool(name_parts & DIRECTORY_WORDS)
-    return named_as_directory and not Path.cwd().is_relative_to(path.resolve())
+    return any(x.suffix in NATIVE_SUFFIXES for x in islice(directory.rglob("*"), 100))
+
+
+def _holds_working_folder(directory: Path) -> bool:
+    """Return whether a directory holds results, and much else that changes."""
+    return Path.cwd().is_relative_to(directory.resolve())
 
 
 def _hash(path: Path) -> str:
     """Return the content hash of an input, or "" if it cannot have one."""
     try:
         return input_files.content_hash(path)
-    except input_files.TooManyFilesError as error:
-        printing.print_stderr(
-            f"dsgd-bench: warning: changes to the directory {path} are not detected, "
-            f"because {error}: use another --results folder after changing it"
-        )
+    except input_files.TooManyFilesError:  # the rule of reuse samples it
         return ""
     except OSError as error:
         raise ConfigError(

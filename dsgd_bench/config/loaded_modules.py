@@ -17,7 +17,7 @@ from dsgd_bench import problems
 from dsgd_bench.config.inputs import watch_directories
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import DsgdError
-from dsgd_bench.plugins import loader
+from dsgd_bench.plugins import loader, opened_files
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.trial import Trial
 
@@ -52,7 +52,7 @@ def _identify_build(trial: Trial, digest: str) -> bytes:
 def _build(trial: Trial) -> None:
     watch_directories(trial)
     # An error is reported when the problem is built for its use.
-    with suppress(DsgdError):
+    with suppress(DsgdError), opened_files.observe(opened_files.of_problem(trial)):
         usage = Usage(runs=False, trains=False)
         problems.make(trial.problem, trial.seed, usage=usage)
     if trial.problem.kind == "torch":

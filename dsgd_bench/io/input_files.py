@@ -23,8 +23,8 @@ MAX_HASHED_BYTES = 4 * 2**30
 """Larger inputs are identified by size and modification time instead of content."""
 
 MAX_DIRECTORY_FILES = 20_000
-"""A directory with more files is not hashed, so changes to it are not detected. A copy
-is still recognized by its file names and a sample of their content."""
+"""A directory with more files is not hashed. It is recognized by its file names and a
+sample of their content."""
 
 TIMESTAMP_RESOLUTION_SECONDS = 2.0
 """Two writes within this time may leave a file with the same timestamps."""

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.io import user_text
+from dsgd_bench.plugins import opened_files
 from dsgd_bench.plugins.cpu_mask import preserve_cpu_mask
 from dsgd_bench.spec.schema import did_you_mean
 from dsgd_bench.spec.source import HASH_DIGITS, PINNED_NAME_PATTERN, PluginSource
@@ -168,15 +169,38 @@ def list_working_folders(digests: Iterable[str]) -> list[Path]:
     return [Path(x.working_folder) for x in projects if x.working_folder]
 
 
-def list_unhashed(sources: Mapping[str, PluginSource]) -> list[str]:
-    """Return the user's modules that plug-ins have loaded, but their hashes lack."""
+def list_unhashed(sources: Mapping[str, PluginSource]) -> list[Path]:
+    """Return the files of the modules that plug-ins have loaded, but hashes lack."""
     from dsgd_bench.plugins.stored_modules import select_unhashed
 
-    names: set[str] = set()
+    found: set[Path] = set()
     for digest in sources.keys() & _projects.keys():
         paths = {name: x.path for name, x in _projects[digest].loaded.items()}
-        names.update(select_unhashed(sources[digest], paths))
-    return sorted(names)
+        found.update(select_unhashed(sources[digest], paths).values())
+    return sorted(found)
+
+
+def list_opened(digests: Iterable[str]) -> list[opened_files.OpenedFiles]:
+    """Return the files that the import of each loaded plug-in has opened."""
+    return [_projects[digest].opened for digest in digests if digest in _projects]
+
+
+def list_imported_versions(digests: Iterable[str]) -> dict[str, str]:
+    """Return the version of each library that loaded plug-ins have imported."""
+    versions = {}
+    for digest in _projects.keys() & digests:
+        names = _projects[digest].list_imported() - sys.stdlib_module_names
+        for name in sorted(names - {"dsgd_bench"}):
+            members = getattr(sys.modules.get(name), "__dict__", {})
+            if isinstance(version := members.get("__version__"), str):
+                versions[name] = str(version)
+    return versions
+
+
+def reload_outdated(digests: Iterable[str]) -> None:
+    """Let those plug-ins load anew whose import has read a file that was edited."""
+    for digest in _projects.keys() & digests:
+        _forget_outdated(_projects[digest].source, digest)
 
 
 def source_digest(source: PluginSource) -> str:
@@ -406,7 +430,8 @@ def _import_source(digest: str) -> ModuleType:
         source = project.source
         _check_imports(source)
         try:
-            with preserve_cpu_mask(), project.building():
+            observed = opened_files.observe(project.opened)
+            with preserve_cpu_mask(), observed, project.building():
                 module = project.import_plugin()
         except (Exception, SystemExit) as error:  # user code may raise anything
             del _projects[digest]

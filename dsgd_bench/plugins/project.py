@@ -32,7 +32,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.plugins import dependencies, reloading
+from dsgd_bench.plugins import dependencies, opened_files, reloading
 from dsgd_bench.plugins.dependencies import find_spec, locate
 from dsgd_bench.plugins.import_views import (
     LOADS_BY_PATH,
@@ -80,6 +80,8 @@ class Project:
     ----------
     loaded : dict of str to LoadedModule
         The user's modules that the plug-in has loaded, by name.
+    opened : OpenedFiles
+        The files that the plug-in's import has opened.
     working_folder : str
         The directory to which the plug-in has changed, or ``""``.
     """
@@ -87,6 +89,7 @@ class Project:
     def __init__(self, source: PluginSource, *, is_scanned: bool) -> None:
         self.source, self._is_scanned = source, is_scanned
         self.loaded: dict[str, LoadedModule] = {}
+        self.opened = opened_files.OpenedFiles()
         self.working_folder = ""
         self._folder_after_import: str | None = None
         self._files, self._texts = locate_stored(source), read_stored(source)
@@ -125,7 +128,7 @@ class Project:
             self.working_folder = self._folder_after_import
         was_building, self._is_building = self._is_building, True
         try:
-            with self, self._watch_libraries():
+            with self, self._watch_libraries(), opened_files.building():
                 yield
         finally:
             self._is_building = was_building
@@ -153,8 +156,8 @@ class Project:
         exec(compile(text, file, "exec"), vars(module))
 
     def is_outdated(self) -> bool:
-        """Return whether the file of a loaded module has been edited since."""
-        return any(
+        """Return whether the file of a module, or one that it read, was edited."""
+        return bool(self.opened.list_modified() - self.opened.written) or any(
             dependencies.module_hash(module.path) != module.sha256
             for module in self.loaded.values()
         )
@@ -172,6 +175,10 @@ class Project:
                     imported |= dependencies.user_modules(name, "")
             own = {name: x for name, x in imported.items() if self._is_own(str(x))}
         return own | built
+
+    def list_imported(self) -> set[str]:
+        """Return the top-level names that the plug-in has imported."""
+        return {name for name, _ in self._checked}
 
     def list_shared_unscanned(self) -> list[str]:
         """Return the loaded modules that are neither private nor in `source`."""

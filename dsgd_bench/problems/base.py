@@ -292,6 +292,14 @@ class ProblemExtras:
         """Return a context whose gradients have no effect on later ones."""
         return nullcontext()
 
+    def summarize_samples(self) -> tuple[list[list[float]], list[list[float]]]:
+        """Return summaries of a workload's first samples, and of evenly spaced ones."""
+        return [], []
+
+    def compute_initial_losses(self) -> dict[int, list[float]]:
+        """Return a batch size, and the initial model's reproducible training losses."""
+        return {}
+
     def release_vectors(self) -> None:
         """Drop the references to an algorithm's vectors, so that they can be freed."""
 

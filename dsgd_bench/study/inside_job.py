@@ -5,7 +5,7 @@ algorithms that have not failed first, and does not repeat a benchmark's failed 
 unless the machine was at fault.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
@@ -31,6 +31,7 @@ from dsgd_bench.study.ranks import (
     trial_launch,
 )
 from dsgd_bench.study.ranks.watchdog import Watchdog
+from dsgd_bench.study.reuse import review
 from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.runner import Decision
 from dsgd_bench.study.standard import failed_forms, trial_order
@@ -103,7 +104,12 @@ def run_study_in_mpi_job(
         with rank_process.heartbeat_only_watchdog(fabric):
             return fabric.gather(None if fabric.rank else decide())[0]
 
+    def review_folder() -> object:
+        venue = review.Venue(machine, rank_nodes)
+        return review.review(study.trials, results / study.name, venue)
+
     rank_nodes = fabric.nodes()
+    broadcast(review_folder)
     choose = partial(
         form_probes.choose_forms,
         study,
@@ -181,10 +187,20 @@ class _JobRun:
             if postponed:
                 self._on_first_rank(self._report_early)
             self._process(jobs, postponed)
+            self._repeat_disturbed(jobs)
             processed += jobs
             add = partial(runner.add_confirmations, self.study, self.outcome)
             jobs = self._on_first_rank(add)
         return processed
+
+    def _repeat_disturbed(self, jobs: Sequence[Job]) -> None:
+        repeats: Iterator[list[Job]] = iter(())
+        if self.fabric.rank == 0:
+            from dsgd_bench.study.reuse import disturbed_trials  # it reads traces
+
+            repeats = disturbed_trials.list_repeats(jobs, self.outcome)
+        while (due := self._on_first_rank(partial(next, repeats, None))) is not None:
+            self._process(due, range(len(due)))
 
     def _on_first_rank(self, function: Callable[[], _Result]) -> _Result:
         """Call `function` on rank 0 without a timeout, and broadcast its result."""

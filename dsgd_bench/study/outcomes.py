@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import structs
 
 from dsgd_bench.analysis import run_cache
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.omission_reason import OmissionReason
@@ -119,6 +120,8 @@ class StudyOutcome:
         The trials that this run has yet to execute.
     probe_failures : dict of str to str
         The id of each trial that has no form because a probe failed, and the reason.
+    completed : set of str
+        The ids of the trials that have finished since disturbed ones were repeated.
     """
 
     folder: Path
@@ -138,6 +141,7 @@ class StudyOutcome:
     began: float = 0.0
     countdown: Countdown = field(default_factory=Countdown)
     probe_failures: dict[str, str] = field(default_factory=dict)
+    completed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self.countdown.machine = self.machine
@@ -186,6 +190,8 @@ class StudyOutcome:
             self.finished += 1
             return
         self.countdown.complete(trial, has_finished=result == FINISHED)
+        if result.outcome == TrialOutcome.FINISHED:
+            self.completed.add(trial_id(trial))
         if result == STOPPED:
             self.stopped.append(trial)
             self.countdown.is_timed = False  # the remaining trials will not run

@@ -6,12 +6,14 @@ A workload may take minutes to build, so its outline is kept after it has been r
 import gc
 import time
 from collections.abc import Callable, Hashable
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from typing import cast
 
 import msgspec
 
 from dsgd_bench import problems
+from dsgd_bench.plugins import opened_files
 from dsgd_bench.problems.base import ProblemExtras, extras_of
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.trial import Trial
@@ -44,7 +46,9 @@ def build_problem(trial: Trial) -> problems.Problem:
     if not (_entries and _can_reuse(_entries[0], key, usage)):
         release()
         started = time.monotonic()
-        problem = problems.make(spec, trial.seed, usage=usage)
+        observed = opened_files.observe(opened_files.of_problem(trial))
+        with observed if trial.sources else nullcontext():
+            problem = problems.make(spec, trial.seed, usage=usage)
         seconds = time.monotonic() - started
         _build_seconds.setdefault(_identify(trial), []).append(seconds)
         _entries.append(_Entry(key, usage, problem))

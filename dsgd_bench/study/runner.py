@@ -1,13 +1,15 @@
 """The study runner, which runs trials in sequence and skips finished ones.
 
-`run_study` takes each trial through the same steps:
+`run_study` first lets `reuse.review` move aside the stored trials that are stale. It
+then takes each trial through the same steps:
 
 1. Lock the trial's folder, because other processes may share the results (`lock`).
 2. `decide` whether to run the trial, from the marker files in its folder.
 3. Execute it, with the machine's launcher (`trial_launch`) or in the simulator.
 4. Record its result in the `StudyOutcome`.
 
-A benchmark then repeats these steps for each round of confirming trials (`rounds`), and
+Disturbed trials then run once more.
+A benchmark repeats these steps for each round of confirming trials (`rounds`), and
 ``forms.contenders`` for each of the `contender_rounds`.
 If this process is itself a rank of an MPI job, `inside_job` takes the same steps on the
 ranks of that job.
@@ -48,7 +50,7 @@ from dsgd_bench.study.outcomes import (
 from dsgd_bench.study.ranks import requirements, series, stale_segments, stopping
 from dsgd_bench.study.ranks.rank_launcher import RankLauncher
 from dsgd_bench.study.ranks.trial_launch import launch_trial
-from dsgd_bench.study.reuse import saved_models
+from dsgd_bench.study.reuse import review, workloads
 from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.standard import rounds, trial_order
 from dsgd_bench.study.standard.failed_forms import describe_left_out
@@ -134,6 +136,7 @@ def run_study(
     TraceError
         If the results folder cannot be written.
     """
+    review.review(study.trials, results / study.name, review.Venue(machine))
     choose = partial(
         form_probes.choose_forms,
         study,
@@ -160,10 +163,11 @@ def _run_trials(
     helpers: "HelperPool | None",
 ) -> None:
     """Run trials whose forms are chosen, and the confirmations of a benchmark."""
+    from dsgd_bench.study.reuse import disturbed_trials  # most ranks need no analysis
+
     machine = outcome.machine
     jobs, launcher = build_jobs(study, machine), RankLauncher()
     if execute is None:
-        saved_models.set_aside_unsaved(study, outcome.folder.parent)
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
         jobs = requirements.order_to_fail_early(series.order_in_series(jobs))
@@ -183,6 +187,8 @@ def _run_trials(
                 _process_round(jobs, outcome, process)
             else:
                 _share_round(jobs, outcome, process, helpers)
+            for repeats in disturbed_trials.list_repeats(jobs, outcome):
+                _process_round(repeats, outcome, process)
             jobs = add_confirmations(study, outcome)
 
 
@@ -491,6 +497,7 @@ def _start_locked_trial(
     """Check a trial's inputs and folder; then reuse a training, or call `start`."""
     try:
         job = with_verified_inputs(job, folder)
+        workloads.store(job.trial, folder.path)
     except ConfigError as error:  # not recorded: the trial itself has not failed
         return failed(str(error))
     try:

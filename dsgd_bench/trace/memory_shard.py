@@ -7,9 +7,9 @@ reproduced by running the same study with the same seed.
 import struct
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Self, cast
 
 import numpy as np
@@ -131,11 +131,6 @@ class MemoryShardWriter:
         earlier.exchanges.update(self._ledger.exchanges)
         for name, value in self.drained.items():
             earlier.drained[name] = earlier.drained.get(name, 0.0) + value
-
-    def add_provenance(self, values: Mapping[str, Any]) -> None:
-        """Add values that are known only after the training; all ranks give them."""
-        provenance = {**self._facts.provenance, **values}
-        self._facts = replace(self._facts, provenance=provenance)
 
     def finish(
         self,

@@ -40,6 +40,8 @@ class Trace:
     ----------
     path : Path
         Location of the file.
+    schema : int
+        Version of its format.
     trial : Trial
         The trial that was run.
     study, status, reason, fabric : str
@@ -69,6 +71,7 @@ class Trace:
             schema = file.attrs.get("dsgd_schema_version", "none")
             if schema not in legacy.READABLE_SCHEMAS:
                 raise _schema_error(path, schema)
+            self.schema = int(schema)
             self._read_attributes(dict(file.attrs))
             self.time_to_target = None
             if schema >= legacy.FIRST_CAUSAL_SCHEMA:

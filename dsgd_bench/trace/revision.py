@@ -7,7 +7,10 @@ bundles keep. A release that adds to `analysis.corrections` increases it.
 from collections.abc import Mapping
 from typing import Any
 
-KEY, CURRENT = "measurement_revision", 4
+KEY, CURRENT = "measurement_revision", 5
+
+RECORDS_WORKLOADS = 5
+"""The first revision whose trials have a `workload_record`."""
 
 EMULATION_KEY, EMULATION_RULE = "emulation_rule", 2
 """The key under which release 0.9.0 stored its revision, on MPI only."""

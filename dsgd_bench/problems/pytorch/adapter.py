@@ -43,6 +43,7 @@ from dsgd_bench.problems.base import (
 )
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
+from dsgd_bench.problems.fingerprint import probe_batches
 from dsgd_bench.problems.pytorch.backend_flags import configure_flags
 from dsgd_bench.problems.pytorch.buffers import ModuleBuffers
 from dsgd_bench.problems.pytorch.classification import (
@@ -312,6 +313,30 @@ class TorchProblem(ProblemExtras):
             yield
         with self._context.on_stream():
             state.restore()
+
+    def summarize_samples(self) -> tuple[list[list[float]], list[list[float]]]:
+        """Return summaries of a workload's first samples, and of evenly spaced ones."""
+        task = self._task
+        with suppress(ConfigError):  # the ranks report a sample that cannot be read
+            if isinstance(task, WorkloadTask) and task.is_reproducible():
+                return task.summarize_first_samples(), task.summarize_spread_samples()
+        return [], []
+
+    def compute_initial_losses(self) -> dict[int, list[float]]:
+        """Return a batch size, and the initial model's reproducible training losses."""
+        if not self.can_run or self._precision != "float32":
+            return {}
+        size = self._full_batch or self._probe_batch
+        passes: tuple[list[float], ...] = [], []
+        for losses in passes:
+            # A module may have random numbers of its own, or reject these samples.
+            with suppress(Exception), self._context.on_stream():
+                self._seed_generators(self._seed)
+                for indices in probe_batches(self.samples, size):
+                    losses.append(float(self._try_at_start(indices.copy())))
+        self.release_vectors()
+        is_usable = passes[0] == passes[1] and all(map(math.isfinite, passes[0]))
+        return {size: passes[0]} if is_usable and passes[0] else {}
 
     def set_step(self, rank: int, step: int) -> None:
         """Select the random numbers of the following gradients."""

@@ -134,8 +134,16 @@ class DatasetSamples:
         """Return a summary of each tensor of the first samples, and of later ones."""
         first = np.arange(min(2, self._length))
         later = np.array([self._length // 2, self._length - 1])
+        return self._summarize([first, later])
+
+    def summarize_spread(self) -> list[list[float]]:
+        """Return a summary of each tensor of 8 evenly spaced batches of 8 samples."""
+        indices = np.linspace(0, self._length - 1, 64).astype(np.intp)
+        return self._summarize(np.split(indices, 8))
+
+    def _summarize(self, batches: Iterable[Indices]) -> list[list[float]]:
         summaries = []
-        for indices in first, later:
+        for indices in batches:
             # One size for every training batch, since trials with others are compared.
             with suppress(ConfigError):
                 for tensor in _tensors(self._collate_seeded(indices)):

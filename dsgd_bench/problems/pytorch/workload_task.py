@@ -252,6 +252,10 @@ class WorkloadTask:
             summaries += samples.summarize_first()
         return summaries
 
+    def summarize_spread_samples(self) -> list[list[float]]:
+        """Return summaries of evenly spaced training and validation samples."""
+        return [row for samples in self._sets for row in samples.summarize_spread()]
+
     def _find_broadcasts(self) -> Iterator[str]:
         checked: dict[Quantity, DatasetSamples] = {}
         if not self.has_own_loss:

@@ -39,8 +39,8 @@ def check_nccl_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
         yield (
             "NCCL used TCP sockets between nodes, which handicaps all-reduce if they"
             " have a faster network. Load the site's NCCL network plug-in (aws-ofi-nccl"
-            " on Slingshot), check NCCL_NET and NCCL_IB_DISABLE, and run the study"
-            " again in another results folder."
+            " on Slingshot), and check NCCL_NET and NCCL_IB_DISABLE. Do both in the"
+            " machine file, and repeat the command."
         )
     elif any(collectives.network == "unknown" for collectives in used):
         yield (
@@ -59,7 +59,7 @@ def check_mpi_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
             f"MPI reaches only {format_si(rates.mpi, 'bit/s')} between nodes, and NCCL"
             f" {format_si(rates.nccl, 'bit/s')}, which handicaps {rows}. MPI may have"
             " fallen back to TCP, or may use fewer NICs. Use the site's MPI library,"
-            " and run the study again in another results folder."
+            " and repeat the command."
         )
 
 

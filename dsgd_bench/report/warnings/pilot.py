@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
@@ -11,11 +10,10 @@ from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config.cells.resolve import LATE_TARGET_STEPS, MAX_EARLY_RANKS
 from dsgd_bench.config.learning_rate import scaling_rule
 from dsgd_bench.config.rate_scaling import ADAM_KINDS
-from dsgd_bench.errors import TraceError
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import inflect, join_names, pluralize
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.trace import command_record, pilot_record
+from dsgd_bench.trace import pilot_record
 
 MIN_LATE_STEPS = 1000
 """Fewer steps to the target count as early on more than `MAX_EARLY_RANKS` ranks."""
@@ -43,15 +41,6 @@ def check_early_target(collected: CollectedTrials) -> Iterator[str]:
     targets = {trial.factors.get("measure.target.loss") for trial in trials}
     records = list(pilot_record.read_all(collected.folder))
     fitting = [x for x in records if x.target_loss in targets - {None}]
-    if not fitting:  # the target is written
-        fitting = [x for x in records if x.target_loss is None and x.lr]
-    if fitting and not any(record.target_steps for record in fitting):
-        yield (
-            "This folder's pilot is from an earlier release, whose target is early and"
-            f" whose rates can be several times too high on {ranks} ranks: use a new"
-            " folder (--results), whose target --target-steps sets."
-        )
-        return
     steps = max(
         (x.target_steps for x in fitting if x.target_loss is not None), default=0
     )
@@ -60,26 +49,6 @@ def check_early_target(collected: CollectedTrials) -> Iterator[str]:
             f"The target is the loss after only {steps} steps, which on {ranks} ranks"
             f" can overstate a speedup {EARLY_ERROR} times: add --target-steps"
             f" {LATE_TARGET_STEPS}."
-        )
-
-
-def check_kept_target(collected: CollectedTrials) -> Iterator[str]:
-    """Warn if the target has the steps that only an earlier command has asked for."""
-    ids = {
-        x.trial.id for x in collected.rows if x.trial.origins.get("target") == "pilot"
-    }
-    commands = []
-    with suppress(TraceError):  # the selection reports a damaged record
-        commands = command_record.read(collected.folder) if ids else []
-    if not any(command.kept_steps for command in commands):
-        return
-    own = [
-        command for command in commands if command.settings and command.list_ids() & ids
-    ]
-    if own and own[-1].kept_steps:
-        yield (
-            f"The target is the loss after {own[-1].kept_steps:,} steps, which this"
-            " folder keeps from an earlier command: give --target-steps to change it."
         )
 
 

@@ -19,7 +19,7 @@ def check_planned_nodes(runs: Sequence[RunMetrics]) -> Iterator[str]:
             f" {pluralize(run.trial.nodes, 'node')}, but the study was planned for"
             f" {planned}. Its slow links and forms may not suit these hosts. Make the"
             " launcher, its host list and the machine file's ranks_per_node agree, and"
-            " run the study again in another results folder."
+            " repeat the command."
         )
 
 
@@ -50,6 +50,6 @@ def check_rank_order(runs: Sequence[RunMetrics]) -> Iterator[str]:
             yield (
                 "The ranks alternated between hosts, so more edges of a graph may have"
                 " crossed a link. Place consecutive ranks on a host (mpiexec -ppn, or"
-                " srun --distribution=block), and run again in another results folder."
+                " srun --distribution=block) in the machine file's launcher."
             )
             return

@@ -163,8 +163,7 @@ def check_node_sums(runs: Sequence[RunMetrics]) -> Iterator[str]:
             f"All-reduce is handicapped in {len(affected)} of {len(runs)} runs: the"
             f" ranks of a node shared no memory ({why}), so each sent its own vector"
             ' over the network. Keep transport = "auto" in the machine file, add sm to'
-            " any list in Open MPI's OMPI_MCA_osc, and repeat the study in a new"
-            " --results folder."
+            " any list in Open MPI's OMPI_MCA_osc, and repeat the command."
         )
 
 

@@ -41,7 +41,7 @@ def estimate_seconds(study: Study, setup: PilotSetup) -> float | None:
     """Return the seconds of a pilot and its checks; None if only a GPU can tell."""
     if is_workload(study):
         return estimate_runs(forecast(study, setup).runs, study, setup.machine)
-    study = calibration.with_target_steps(study, setup.results)
+    study = calibration.with_target_steps(study)
     pilots = calibration.prepare_runs(study, setup)
     has_own_searches = calibration.gives_own_searches(study, list_references(study))
     is_open = bool(resolve.list_for_pilot(study))
@@ -94,7 +94,7 @@ def forecast(study: Study, setup: PilotSetup) -> Forecast:
     """Return the runs of a workload's pilot, without its finished searches."""
     if chosen := calibration.find_record(study, setup.results, setup.max_ranks):
         return Forecast([], chosen)
-    study = calibration.with_target_steps(study, setup.results)
+    study = calibration.with_target_steps(study)
     study, _ = calibration.keep_target(study, setup.results)
     chosen, keys = (
         calibration.read_choices(study, setup.results),

@@ -4,6 +4,7 @@ The pilot is a function of these trials' loss curves. After a stop, it therefore
 for the same trials again, skips the finished ones, and resumes from checkpoints.
 """
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.study.pilot.rate_search import read_curve
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.ranks import stopping
+from dsgd_bench.study.reuse import review
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.trace.trials import PILOT_RUNS, TrialLocator
 
@@ -75,6 +77,9 @@ class RunStore:
             If a run has failed, was stopped, or is left to the caller.
         """
         places = TrialLocator(self.folder / PILOT_RUNS)
+        is_remote = bool(self.ranks) and self.launched_ranks < math.inf
+        venue = review.Venue(self.machine, is_remote=is_remote)
+        review.review(trials, places.study_folder, venue)
         while due := [x for x in trials if not places.of(x).ready.exists()]:
             if self.check_first:
                 finished = list(places.study_folder.glob("*/READY"))

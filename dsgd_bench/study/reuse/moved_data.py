@@ -114,7 +114,7 @@ def _input_paths(trial: Trial, *, existing: bool = False) -> Iterator[_Source]:
         settings.add(key := f"{section}.{setting}")
         sha256 = hashes.get((section, text), "")
         if text and (
-            sha256 or not existing or inputs.names_input(setting, text, trial)
+            sha256 or not existing or inputs.names_input(section, setting, text, trial)
         ):
             yield _Source(key, text, sha256)
     own = trial.problem.settings
@@ -195,7 +195,7 @@ class _InputComparison:
         if source.verified or first.verified:
             return source.verified and first.verified
         if source.path == first.path and not first.sha256:
-            return False  # `unhashed_results` decides
+            return False
         paths = [inputs.resolve(s.path, self._own[source]) for s in (source, first)]
         with suppress(OSError):
             is_same_file = all(paths) and os.path.samefile(*map(str, paths))  # noqa: PTH121 (the paths are optional)

@@ -33,6 +33,7 @@ from tests.integration.compat import (
     record_data,
     seed_records,
     standard_results,
+    workload_records,
 )
 from tests.support.communication.benchmark_logs import nccl_log
 from tests.support.paths import ROOT
@@ -173,6 +174,10 @@ def write_pilot_record():
     return {"record of a pilot": files("results/study/pilot/*.json")}
 
 
+def write_workload_record():
+    return {"record of a workload": workload_records.record_workload()}
+
+
 def write_seed_record():
     return {"record of simulated seeds": seed_records.record_seeds()}
 
@@ -191,5 +196,6 @@ WITHOUT_TORCH = (
     write_benchmark_record,
     write_pilot_record,
     write_seed_record,
+    write_workload_record,
 )
 WITH_TORCH = (write_loop_states, write_images)

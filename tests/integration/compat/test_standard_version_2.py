@@ -8,7 +8,7 @@ import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.network import CPU_UPDATE, GPU_UPDATE
+from dsgd_bench.spec.network import GPU_UPDATE
 from dsgd_bench.tools.history import archive
 from dsgd_bench.trace import trials
 from tests.integration.compat.released_data import unpack
@@ -53,10 +53,10 @@ def test_figures_and_columns_stay(name, capsys):
         assert not new["against_reference [1]"]
 
 
-def test_a_folder_with_a_cpus_update_takes_no_further_trials(capsys):
-    assert dispatch.main([*SGP, "--results", "simulated"]) == 2
-    assert "another network.update.rate" in capsys.readouterr().err
-    assert update_rates("simulated") == {CPU_UPDATE.rate}
+def test_trials_with_a_cpus_update_are_moved_aside(capsys):
+    assert dispatch.main([*SGP, "--results", "simulated"]) == 0
+    assert "network.update.rate has changed" in capsys.readouterr().err
+    assert update_rates("simulated") == {GPU_UPDATE.rate}
 
 
 def test_new_results_have_a_gpus_update_and_compare(capsys):
@@ -68,9 +68,6 @@ def test_new_results_have_a_gpus_update_and_compare(capsys):
         text = " ".join(capsys.readouterr().out.split())
         assert "FOM points 3 count" in text
         assert "cost of the model update differs" in text
-    network = "--set=network.preset=ethernet-10", "--set=network.update.rate=100e9"
-    assert dispatch.main(["simulate", "standard", *network]) == 2
-    assert "another network.update.rate" in capsys.readouterr().err
 
 
 def test_an_archive_of_schema_4_keeps_the_omitted_trials(tmp_path):

@@ -94,6 +94,7 @@ class SyntheticTrace:
     model_bytes: int = int(MODEL_BYTES)
     staleness: str = "none"
     optimum: float | None = None
+    schema: int = 0
 
     def __post_init__(self) -> None:
         self.provenance = PROVENANCE | {revision.KEY: revision.CURRENT}

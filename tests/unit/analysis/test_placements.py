@@ -4,11 +4,8 @@ import csv
 
 from msgspec import structs
 
-from dsgd_bench.cli.skipped_trials import describe_skipped
 from dsgd_bench.report import read_report
 from dsgd_bench.report.export.summary_files import to_csv
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.trace.reader import open_trace
 from tests.support.runs import synthetic
 
@@ -41,18 +38,6 @@ def test_equal_ranks_on_other_nodes_are_not_pooled(tmp_path):
         "2": "2 ranks per node",
         "3": "1.333 ranks per node",
     }
-
-
-def test_a_job_on_other_nodes_is_told_why_it_skips_a_trial(tmp_path):
-    study, _ = report_of(tmp_path, "aaaa")
-    skipped = [open_trace(path).trial for path in study.traces.values()]
-
-    def messages(nodes):
-        outcome = StudyOutcome(tmp_path, 0, Machine(), 0, skipped, rank_nodes=nodes)
-        return " ".join(describe_skipped(outcome, study.rows, 1))
-
-    assert "ran on 1 node, but this job would use 2" in messages("aabb")
-    assert "warning" not in messages("ccccdddd")
 
 
 def test_the_summary_leads_to_the_traces_of_a_configuration(tmp_path):

@@ -33,24 +33,6 @@ def test_reports_when_and_where_skipped_trials_ran(tmp_path, capsys):
     assert "settings that differ" not in out
 
 
-def test_warns_if_skipped_trials_used_other_machine_settings(tmp_path, capsys):
-    then = Machine(threads_per_rank=1, env={"A_TOKEN": "hidden", "A": "old"})
-    now = Machine(
-        threads_per_rank=2, env={"A_TOKEN": "gone", "B": "1"}, progress="none"
-    )
-    folder = save_earlier_run(tmp_path / "toy", then, repeats=3)
-    save_earlier_run(tmp_path / "toy", now, repeats=0)
-    (folder / trial_id(make_trial(2)) / trial_folder.JOB).write_text("{")
-    _, out = report_outcome(capsys, folder, make_outcome(folder, now, range(3)))
-    (line,) = [line for line in out.splitlines() if line.startswith("warning: 2 skip")]
-    assert "2 skipped trials ran with settings that differ" in line
-    for words in ('env.A "old", now unset', 'env.B unset, now "1"', "and 1 more"):
-        assert words in line
-    assert "hidden" not in out
-    assert "gone" not in out
-    assert "warning: the machine settings of 1 skipped trial are unknown" in out
-
-
 def test_a_cause_of_failures_is_printed_once_with_the_rest_of_a_log(tmp_path, capsys):
     image, killed = "the image a.jpg cannot be decoded", "rank 1 was killed"
     outcome = make_outcome(tmp_path, Machine(), ())

@@ -11,7 +11,6 @@ from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.warnings import pilot
 from dsgd_bench.spec.contenders import RateSearch
 from dsgd_bench.study.pilot import record
-from dsgd_bench.trace import command_record
 from dsgd_bench.trace.pilot_record import SearchFailure
 
 
@@ -32,13 +31,10 @@ def collect(folder, ranks, algorithm="sgp", **factors):
         (8, 160, None),
         (8, 0, None),
         (9, 160, "add --target-steps 1600"),
-        (9, 0, "use a new folder"),
         (32, 1600, None),
     ],
 )
-def test_an_early_or_earlier_pilot_is_named_above_8_ranks(
-    tmp_path, ranks, steps, advice
-):
+def test_an_early_target_is_named_above_8_ranks(tmp_path, ranks, steps, advice):
     (tmp_path / "pilot").mkdir()
     for name, target, own_steps in ("a", 2.0, steps), ("other", 1.0, 5000):
         chosen = record.PilotRecord(target, 0.1, None, target_steps=own_steps)
@@ -112,15 +108,6 @@ STUDY = {
     "tune": {"pilot": True, "reuse": "sweep-2"},
     "pilot": {"target_loss": 1.0, "target_steps": 12},
 }
-
-
-def test_the_latest_command_decides_whether_the_steps_are_kept(tmp_path):
-    for keeps_steps in False, True, False:
-        study = read_study(STUDY, {"pilot.keeps_steps": keeps_steps})
-        command_record.add(study, tmp_path)
-        collected = CollectedTrials(tmp_path, rows=list_runs(study))
-        lines = list(pilot.check_kept_target(collected))
-        assert ["after 12 steps" in x for x in lines] == ([True] if keeps_steps else [])
 
 
 @pytest.mark.parametrize(

@@ -376,11 +376,10 @@ def test_runs_of_one_size_must_share_their_software(library, ranks, warns):
     assert bool(warn("mixed-provenance", first, other)) == warns
 
 
-@pytest.mark.parametrize(("threads", "warns"), [("1", False), ("2", True)])
-def test_runs_must_share_their_machine_file(threads, warns):
-    first = change(one_run("allreduce"), machine={"threads_per_rank": "1"})
-    other = change(one_run(), machine={"threads_per_rank": threads})
-    assert bool(warn("mixed-machines", first, other)) == warns
+def test_another_commit_is_no_difference():
+    first = with_origin(one_run("allreduce"), commit={"hash": "a", "dirty": False})
+    other = with_origin(one_run(), commit={"hash": "b", "dirty": True})
+    assert not warn("mixed-provenance", first, other)
 
 
 def test_a_known_bug_is_counted_by_its_runs():

@@ -6,8 +6,8 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.analysis.decision.result import Outcome
-from dsgd_bench.errors import ConfigError
 from dsgd_bench.study import plugin_checks
+from dsgd_bench.study.reuse import rule
 
 pytestmark = pytest.mark.slow
 
@@ -32,10 +32,10 @@ def project(tmp_path, monkeypatch):
     Path("bowl.py").write_text(PROBLEM.format(f"# {tmp_path}"))
 
 
-def simulate(kind, config):
+def simulate(kind, config, steps=8):
     Path("config.txt").write_text(config)
     tables = {
-        "study": {"ranks": 2, "budget": {"steps": 8}},
+        "study": {"ranks": 2, "budget": {"steps": steps}},
         "problem": {"kind": "bowl.py:Bowl", "batch": 2},
         "algorithm": {"kind": kind},
         "optimizer": {"lr": 0.5},
@@ -46,23 +46,21 @@ def simulate(kind, config):
     return db.load("results/study")
 
 
-@pytest.mark.parametrize(("config", "differ"), [("2 1", False), ("2 2", True)])
-def test_two_commands_on_different_samples_are_not_ranked(config, differ):
+def test_runs_on_different_samples_are_not_ranked(monkeypatch):
+    monkeypatch.setattr(rule, "find_change", lambda *_: "")  # as within one command
     simulate("allreduce", "2 1")
-    results = simulate("sgp", config)
+    results = simulate("sgp", "2 2")
     (verdict,) = results.verdicts
-    assert (verdict.result.outcome is Outcome.UNRELIABLE) == differ
-    assert any("different samples" in text for text in results.warnings) == differ
+    assert verdict.result.outcome is Outcome.UNRELIABLE
+    assert any("different samples" in text for text in results.warnings)
 
 
-def test_a_trial_is_not_reused_for_a_model_of_another_size():
-    simulate("allreduce", "2 1")
-    with pytest.raises(ConfigError, match="has 3 parameters, but 2 in the trials"):
-        simulate("allreduce", "3 1")
-
-
-def test_a_module_that_loads_during_the_training_is_named():
-    Path("bowl.py").write_text(PROBLEM.format("importlib.import_module('late')"))
+def test_an_edit_of_a_module_that_loads_during_the_training_is_noticed(capsys):
+    load = "self.calls > 40 and importlib.import_module('late'); self.calls += 1"
+    text = PROBLEM.format(load).replace("samples = 8", "samples, calls = 8, 0")
+    Path("bowl.py").write_text(text)
     Path("late.py").write_text("VALUE = 1")
-    warnings = simulate("allreduce", "2 1").warnings
-    assert any(text.startswith("An edit of late will not") for text in warnings)
+    simulate("allreduce", "2 1", steps=30)
+    Path("late.py").write_text("VALUE = 22")
+    simulate("allreduce", "2 1", steps=30)
+    assert "because late.py has changed" in capsys.readouterr().err

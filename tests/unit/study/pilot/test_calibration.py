@@ -244,15 +244,15 @@ def test_the_progress_names_a_diverged_trial(capsys):
     assert capsys.readouterr().err.count("repeat 0: diverged") == 2
 
 
-def test_the_first_pilots_steps_hold_until_others_are_given(pilots):
+def test_a_command_without_steps_gets_the_default(pilots):
     def read(*changes):
         trial = calibrated(*changes).trials[0]
         return trial.measure.target_loss, trial.budget.samples
 
     batch = 4 * 2
-    assert read("tune.target_steps=500") == read() == (0, 1200 * batch)
-    assert read("tune.target_steps=160") == (1, 384 * batch)
-    assert read() == (0, 1200 * batch)
+    assert read("tune.target_steps=500") == (0, 1200 * batch)
+    assert read() == (1, 384 * batch)
+    assert read("tune.target_steps=500") == (0, 1200 * batch)
     assert len(pilots) == 2
 
 

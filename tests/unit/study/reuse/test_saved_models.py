@@ -34,15 +34,15 @@ def study(tmp_path, monkeypatch):
 def test_trial_that_finished_without_models_runs_again_once(study, tmp_path, capsys):
     assert not db.simulate("toy.toml", progress=False).models
     ((name, models),) = db.simulate(study, progress=False).models.items()
-    assert "finished without saving their models: 1" in capsys.readouterr().err
+    assert "again, because the saved models are missing" in capsys.readouterr().err
     assert models["final"].resolve() == tmp_path / f"results/toy/{name}/model-final.npz"
-    assert (tmp_path / f"results/toy/_superseded/{name}/trace.h5").exists()
+    assert (tmp_path / f"results/toy/_superseded/stale/{name}/trace.h5").exists()
     assert len(db.simulate(study, progress=False).traces) == 1
-    assert "finished without" not in capsys.readouterr().err
+    assert "run again" not in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_command_names_the_files_and_those_that_were_removed(study, capsys):
+def test_command_names_the_files_and_replaces_removed_ones(study, capsys):
     main(["simulate", "toy.toml", "--save-models"])
     (models,) = db.load("results/toy").models.values()
     output = capsys.readouterr().out
@@ -51,4 +51,4 @@ def test_command_names_the_files_and_those_that_were_removed(study, capsys):
     assert main(["bundle", "results/toy"]) == 0
     models["final"].unlink()
     main(["simulate", str(study.path), "--save-models"])
-    assert "finished trials without model files: 1" in capsys.readouterr().out
+    assert models["final"].exists()

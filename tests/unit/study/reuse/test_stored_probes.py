@@ -10,7 +10,6 @@ from msgspec import structs
 import dsgd_bench as db
 from dsgd_bench import report
 from dsgd_bench.analysis.probe_checks import read_probe
-from dsgd_bench.cli.rerun_option import select_for_run
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
@@ -180,7 +179,7 @@ def test_rerun_disturbed_repeats_the_probe_and_all_repeats_of_its_row(cluster):
     assert "--rerun-disturbed" in warning
 
     cluster.runs.clear()
-    study = select_for_run(db.read_study(STUDY), cluster.machine, cluster.results)
+    study = disturbed_trials.add_doubtful_repeats(db.read_study(STUDY), cluster.results)
     assert len(disturbed_trials.set_aside(study, cluster.results)) == 2
     cluster.run(study)
     assert cluster.runs == {"watched": 1, "study": 2}
@@ -206,7 +205,6 @@ def test_rerun_disturbed_decides_anew_about_omitted_contenders(cluster, monkeypa
     forms = [x for x in study.trials if x.algorithm.kind.startswith("allreduce")]
     assert {places.of(x).outcome for x in forms} == {"finished", "omitted"}
 
-    study = select_for_run(study, cluster.machine, cluster.results)
     moved = disturbed_trials.set_aside(study, cluster.results)
     assert moved == set(map(trial_id, forms))
     cluster.run(study)

@@ -119,9 +119,7 @@ def test_new_data_end_the_tuned_label(runs, tmp_path, capsys):
     study = read_study(make_study().tables | {"problem": problem})
     text = tune(study, tmp_path).text
     assert is_tuned(text) == (True, "")
-    without_hashes = is_tuned(re.sub(r"\ninputs = .*", "", text))
-    assert without_hashes[0]
-    assert "recorded no hash of" in without_hashes[1]
+    assert is_tuned(re.sub(r"\ninputs = .*", "", text)) == (True, "")
     write(1)
     changed = is_tuned(text)
     assert not changed[0]

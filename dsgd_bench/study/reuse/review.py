@@ -1,0 +1,191 @@
+"""Application of the `rule` of reuse to a results folder, before its trials run.
+
+A stale trial is moved to `STALE`, and then counts as missing. It returns to its place
+when a later command has its conditions again. The folder's other trials on the same
+problem are reviewed too, because a report would rank them with the command's own.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from msgspec import structs
+
+from dsgd_bench.config import inputs
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import inflect, pluralize
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.plugins import loader
+from dsgd_bench.problems import first_rank
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study.reuse import rule, workloads
+from dsgd_bench.study.reuse.rule import Venue
+from dsgd_bench.study.reuse.superseding import STALE, move_aside, restore
+from dsgd_bench.trace import checkpoint, pending, trials, workload_record
+from dsgd_bench.trace.trials import PILOT_RUNS, PROBES, SEARCHES, TrialLocator
+
+NOUNS = {PROBES: "probe", SEARCHES: "search run", PILOT_RUNS: "pilot run"}
+
+_reviewed: dict[Path, tuple[Venue, bool | None]] = {}
+"""The folders that this command has judged, so that it repeats none twice. Each has its
+venue and whether models were requested, or None if its trial was not."""
+
+
+@dataclass
+class Review:
+    """The ids of the trials that a review has moved aside, and has restored."""
+
+    stale: set[str] = field(default_factory=set)
+    restored: set[str] = field(default_factory=set)
+
+
+def begin_command(study: Study, results: Path) -> Study:
+    """Forget earlier commands, and return the study with the inputs that it had there.
+
+    Inside an MPI job, this is collective.
+    """
+    _reviewed.clear()
+    rule.forget()
+    if not (study.tables and any(trial.sources for trial in study.trials)):
+        return study
+    workloads.forget()
+    loader.reload_outdated(digest for x in study.trials for digest in x.sources)
+
+    def read_arguments() -> dict[tuple[str, str], bool]:
+        folder = results / study.name
+        found = (*trials.find(folder), *trials.find(folder / PILOT_RUNS))
+        finished = (trials.read_trial(x) for x in found if x.ready.exists())
+        return inputs.classify_arguments(filter(None, finished))
+
+    inputs.keep_arguments(first_rank.read_once(read_arguments))
+    return structs.replace(study, trials=inputs.with_inputs(study.trials))
+
+
+def review(
+    planned: Sequence[Trial], folder: Path, venue: Venue, *, dry_run: bool = False
+) -> Review:
+    """Move aside the stale trials of a study's folder, restore others, and say so.
+
+    Raises
+    ------
+    ConfigError
+        See `rule.find_change`.
+    TraceError
+        If a trial cannot be moved.
+    """
+    examples = {_identify_problem(trial): trial for trial in reversed(planned)}
+    for trial in examples.values():
+        if not venue.is_remote:
+            workloads.describe(trial)  # while the problem is cached, and nobody waits
+    places, result = TrialLocator(folder), Review()
+    own = {places.of(trial).path: trial for trial in planned}
+    undecided: list[TrialFolder] = []
+    has_changed = False
+    for parent in folder / PROBES, folder / SEARCHES, folder:
+        reviewer = _FolderReview(parent, venue, dry_run, result)
+        for place, trial in _pair_with_trials(parent, own, examples):
+            if reviewer.judge(place, trial, is_planned=place.path in own):
+                undecided.append(place)
+        reviewer.announce()
+        has_changed |= reviewer.has_changed
+    # The forms and omissions of trials that never ran follow from the other runs.
+    for place in undecided if has_changed else ():
+        if dry_run or move_aside(place, lambda x: not x.ready.exists()):
+            result.stale.add(place.name)
+    if result.stale and not dry_run and folder.name not in NOUNS:
+        pending.update_list(folder, planned)
+    return result
+
+
+def _identify_problem(trial: Trial) -> Hashable:
+    return workloads.identify(trial), trial.network is None, trial.compute.device
+
+
+def _pair_with_trials(
+    parent: Path, own: dict[Path, Trial], examples: dict[Hashable, Trial]
+) -> list[tuple[TrialFolder, Trial]]:
+    """Return the places in a folder, each with a trial of today's on its problem."""
+    pairs = {path: trial for path, trial in own.items() if path.parent == parent}
+    for found in (*trials.find(parent), *trials.find(parent / STALE)):
+        path = parent / found.name
+        is_direct = found.path == path or found.path.is_relative_to(parent / STALE)
+        stored = trials.read_trial(found) if is_direct and path not in pairs else None
+        if stored and (example := examples.get(_identify_problem(stored))):
+            pairs[path] = example
+    return [(TrialFolder(path), trial) for path, trial in pairs.items()]
+
+
+class _FolderReview:
+    """The review of the trials, the probes or the search runs of a study."""
+
+    def __init__(
+        self, parent: Path, venue: Venue, dry_run: bool, result: Review
+    ) -> None:
+        self._parent, self._venue = parent, venue
+        self._dry_run, self._result = dry_run, result
+        self._changes: Counter[str] = Counter()
+        self._restored = 0
+        self._earlier: dict[str, list[TrialFolder]] = defaultdict(list)
+        for found in reversed(trials.find(parent / STALE)):
+            self._earlier[found.name].append(found)
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether any run has been exchanged for one with other results."""
+        return bool(self._restored or self._changes.keys() - {rule.UNSAVED})
+
+    def judge(self, place: TrialFolder, trial: Trial, *, is_planned: bool) -> bool:
+        """Apply the rule to one place; return whether it holds only a decision."""
+        state = self._venue, trial.measure.save_models if is_planned else None
+        known = _reviewed.get(place.path.absolute())
+        if known == state or (known and not is_planned and known[0] == self._venue):
+            return False
+        if not self._dry_run:
+            _reviewed[place.path.absolute()] = state
+        name = trial_id(trial) if is_planned else place.name
+        has_run, change = place.ready.exists() or checkpoint.find(place.path), ""
+        if has_run:
+            change = rule.find_change(trial, place, self._venue)
+            if not change:
+                self._complete_record(place, trial)
+                return False
+            is_stale = partial(rule.find_change, trial, venue=self._venue)
+            if not (self._dry_run or move_aside(place, is_stale, STALE)):
+                return False  # another process is running it
+            self._changes[change] += 1
+            self._result.stale.add(name)
+        for earlier in self._earlier[place.name]:
+            if not rule.find_change(trial, earlier, self._venue):
+                is_finished = earlier.ready.exists()
+                if self._dry_run or restore(earlier, place):
+                    self._restored += 1
+                    self._changes -= Counter([change])
+                    if is_finished:
+                        self._result.stale.discard(name)
+                        self._result.restored.add(name)
+                return False
+        return not has_run and place.job.exists() and not place.has_failed
+
+    def _complete_record(self, place: TrialFolder, trial: Trial) -> None:
+        """Give a run of an earlier release today's record, to notice later edits."""
+        path = place.path / workload_record.RECORD_FILE
+        if trial.sources and not (self._dry_run or path.exists()):
+            workload_record.write(path, workloads.describe(trial))
+
+    def announce(self) -> None:
+        """Print how many runs were moved, and why."""
+        noun, aside = NOUNS.get(self._parent.name, "trial"), self._parent / STALE
+        for change, count in self._changes.items():
+            printing.print_stderr(
+                f"dsgd-bench: {pluralize(count, f'stored {noun}')} must run again, "
+                f"because {change}; the earlier {inflect('result', count)} "
+                f"{'would be' if self._dry_run else 'will be'} kept in {aside}"
+            )
+        if self._restored:
+            printing.print_stderr(
+                f"dsgd-bench: {'would restore' if self._dry_run else 'restored'} "
+                f"{pluralize(self._restored, noun)} of today's conditions from {aside}"
+            )

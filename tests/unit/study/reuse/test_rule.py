@@ -1,0 +1,213 @@
+"""A finished trial is reused only if it measured what today's command would."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import h5py
+import pytest
+from msgspec import structs
+
+import dsgd_bench as db
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.batch import SlurmSpec
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import plan
+from dsgd_bench.study.pilot import record
+from dsgd_bench.study.reuse import review, rule
+from dsgd_bench.study.reuse.rule import Venue
+from dsgd_bench.trace import revision
+from tests.support.runs import synthetic
+
+STUDY = {
+    "study": {"ranks": 2, "budget": {"steps": 4}},
+    "problem": {"kind": "own.py:Mean"},
+    "algorithm": {"kind": "allreduce"},
+    "compute": {"mode": "emulated", "seconds": 0.001},
+}
+
+PLUGIN = """
+from pathlib import Path
+import h5py
+import numpy as np
+
+HERE = Path(__file__).parent
+SCALE = float((HERE / "scale.txt").read_text())
+
+class Mean:
+    def __init__(self, *, corpus=Path("corpus"), notes="notes.txt"):
+        with open(notes, "a") as log:
+            log.write("built\\n")
+        with h5py.File(HERE / "offset.h5") as file:
+            self.y = SCALE * np.loadtxt(corpus / "y.txt") + file["offset"][()]
+        self.samples, self.dimension, self.calls = len(self.y), 1, 0
+    def gradient(self, x, indices, out):
+        error = x[0] - self.y[indices]
+        out[0] = error.mean()
+        return float((error**2).mean())
+"""
+
+SLURM = SlurmSpec(template="mpich.sbatch.j2", ranks_per_node=2, time="10")
+CLUSTER = Machine(slurm=structs.replace(SLURM, partition="ethernet"))
+
+
+def write_offset(value):
+    with h5py.File("offset.h5", "w") as file:
+        file["offset"] = value
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    (tmp_path / "first/corpus").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "first")
+    monkeypatch.setattr(plan, "check_plugins", lambda _: None)  # it starts a process
+    Path("own.py").write_text(PLUGIN)
+    Path("scale.txt").write_text("1")
+    Path("corpus/y.txt").write_text("1\n" * 120)
+    write_offset(0.0)
+
+
+def simulate(**changes):
+    """Return the first loss, and the file that holds it."""
+    (trace,) = db.simulate(
+        db.read_study(STUDY, changes), progress=False
+    ).traces.values()
+    return float(trace["loss"][0, 0]), trace.path.stat().st_ino
+
+
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("scale.txt", "scale.txt has changed"),
+        ("corpus/y.txt", "corpus/y.txt has changed"),
+        ("offset.h5", "the workload differs in its gradients"),
+    ],
+)
+def test_an_edit_repeats_the_trial_and_undoing_it_restores_it(name, reason, capsys):
+    first, original = simulate(), Path(name).read_bytes()
+    if name == "offset.h5":
+        write_offset(2.0)
+    else:
+        Path(name).write_bytes(original.replace(b"1", b"3.0"))
+    assert (first[0], simulate()[0]) == (1.0, 9.0)
+    assert f"1 stored trial must run again, because {reason}" in capsys.readouterr().err
+    Path(name).write_bytes(original)
+    assert simulate() == first
+    assert "must run again" not in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("project")
+def test_logs_new_files_and_a_move_repeat_nothing():
+    first = simulate()
+    Path("cluster.toml").touch()
+    shutil.move("../first", "../second")
+    os.chdir("../second")
+    assert simulate() == first
+
+
+@pytest.mark.usefixtures("project")
+def test_an_earlier_trace_is_judged_by_its_fingerprint_and_then_gets_a_record():
+    first = simulate()
+    (path,) = Path("results").rglob("workload.json")
+    path.unlink()
+    assert simulate() == first
+    path.unlink()
+    write_offset(2.0)
+    assert simulate()[0] == 9.0
+
+
+@pytest.mark.usefixtures("project")
+def test_trials_of_other_commands_do_not_join_the_new_answer():
+    simulate(**{"study.ranks": 3})
+    Path("scale.txt").write_text("3.0")
+    simulate()
+    assert list(db.load("results").points["ranks"]) == [2]
+
+
+@pytest.mark.usefixtures("project")
+def test_a_pilot_belongs_to_the_data_on_which_it_ran():
+    def locate():
+        study = review.begin_command(db.read_study(STUDY), Path("results"))
+        record.store_state(Path("results"), study.trials[0])
+        return record.locate(Path("results"), study.trials, [])
+
+    first = locate()
+    Path("scale.txt").write_text("3.0")
+    assert locate() != first
+    Path("scale.txt").write_text("1")
+    assert locate() == first
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("project")
+def test_a_problem_that_differs_between_builds_is_refused():
+    unseeded = "np.random.default_rng().random() + file["
+    Path("own.py").write_text(PLUGIN.replace("file[", unseeded))
+    simulate()
+    with pytest.raises(ConfigError, match="between two builds"):
+        simulate()
+    assert not Path("results/study/_superseded").exists()
+
+
+@pytest.fixture
+def measured(tmp_path):
+    """Return a trial that has finished on `CLUSTER`, and its folder."""
+    tables = STUDY | {"problem": {"kind": "quadratic"}}
+    (trial,) = db.read_study(tables).trials
+    trace = synthetic.make_trace(trial)
+    trace.provenance = {"hosts": ["a", "a"], revision.KEY: revision.CURRENT}
+    folder = TrialFolder(tmp_path / "study" / trial_id(trial))
+    folder.path.parent.mkdir()
+    synthetic.save(trace, tmp_path / "written").rename(folder.path)
+    Job("study", trial, CLUSTER).write(folder.job)
+    folder.ready.touch()
+    return trial, folder
+
+
+def with_slurm(**changes):
+    return structs.replace(CLUSTER, slurm=structs.replace(CLUSTER.slurm, **changes))
+
+
+@pytest.mark.parametrize(
+    ("machine", "reason"),
+    [
+        (with_slurm(time="20", account="b", options=("--mail-type=END",)), ""),
+        (structs.replace(CLUSTER, watchdog=9.0, env={"HF_TOKEN": "x"}), ""),
+        (with_slurm(partition=None, partitions={"ethernet": 1, "large": 8}), ""),
+        (with_slurm(partition="ib"), 'slurm.partition was "ethernet" and is now "ib"'),
+        (with_slurm(ranks_per_node=4), "slurm.ranks_per_node was 2 and is now 4"),
+        (structs.replace(CLUSTER, env={"A": "1"}), 'env.A was unset and is now "1"'),
+    ],
+)
+def test_only_settings_that_can_change_a_time_count(measured, machine, reason):
+    assert rule.find_change(*measured, Venue(machine, is_remote=True)) == reason
+
+
+def test_versions_and_nodes_are_compared_where_the_trial_runs(measured):
+    trial, folder = measured
+    assert "on 1 node and are now on 2" in rule.find_change(
+        *measured, Venue(CLUSTER, "ab")
+    )
+    with h5py.File(folder.trace, "r+") as file:
+        facts = json.loads(file.attrs["dsgd_provenance"])
+        facts["software"] = {"packages": {"mpi4py": "1.0", "dsgd-bench": "0.1"}}
+        file.attrs["dsgd_provenance"] = json.dumps(facts)
+    assert rule.find_change(trial, folder, Venue(CLUSTER, is_remote=True)) == ""
+    assert rule.find_change(trial, folder, Venue(CLUSTER)).startswith("mpi4py was 1.0")
+
+
+def test_a_dry_run_counts_a_stale_trial_and_moves_nothing(measured):
+    trial, folder = measured
+    venue = Venue(with_slurm(partition="ib"), is_remote=True)
+    found = review.review([trial], folder.path.parent, venue, dry_run=True)
+    assert (found.stale, folder.ready.exists()) == ({folder.name}, True)
+    review.review([trial], folder.path.parent, venue)
+    assert not folder.path.exists()
+    back = Venue(CLUSTER, is_remote=True)
+    assert review.review([trial], folder.path.parent, back).restored == {folder.name}
+    assert folder.ready.exists()
