@@ -126,7 +126,7 @@ class _FolderReview:
     ) -> None:
         self._parent, self._venue = parent, venue
         self._dry_run, self._result = dry_run, result
-        self._changes: Counter[str] = Counter()
+        self._changes: Counter[tuple[str, bool]] = Counter()
         self._restored = 0
         self._earlier: dict[str, list[TrialFolder]] = defaultdict(list)
         for found in reversed(trials.find(parent / STALE)):
@@ -135,7 +135,8 @@ class _FolderReview:
     @property
     def has_changed(self) -> bool:
         """Whether any run has been exchanged for one with other results."""
-        return bool(self._restored or self._changes.keys() - {rule.UNSAVED})
+        changes = {change for change, _ in self._changes}
+        return bool(self._restored or changes - {rule.UNSAVED})
 
     def judge(self, place: TrialFolder, trial: Trial, *, is_planned: bool) -> bool:
         """Apply the rule to one place; return whether it holds only a decision."""
@@ -155,14 +156,14 @@ class _FolderReview:
             is_stale = partial(rule.find_change, trial, venue=self._venue)
             if not (self._dry_run or move_aside(place, is_stale, STALE)):
                 return False  # another process is running it
-            self._changes[change] += 1
+            self._changes[change, is_planned] += 1
             self._result.stale.add(name)
         for earlier in self._earlier[place.name]:
             if not rule.find_change(trial, earlier, self._venue):
                 is_finished = earlier.ready.exists()
                 if self._dry_run or restore(earlier, place):
                     self._restored += 1
-                    self._changes -= Counter([change])
+                    self._changes -= Counter([(change, is_planned)])
                     if is_finished:
                         self._result.stale.discard(name)
                         self._result.restored.add(name)
@@ -178,11 +179,12 @@ class _FolderReview:
     def announce(self) -> None:
         """Print how many runs were moved, and why."""
         noun, aside = NOUNS.get(self._parent.name, "trial"), self._parent / STALE
-        for change, count in self._changes.items():
+        verb = "would move" if self._dry_run else "moved"
+        for (change, is_planned), count in self._changes.items():
+            effect = "must run again" if is_planned else "cannot count"
             printing.print_stderr(
-                f"dsgd-bench: {pluralize(count, f'stored {noun}')} must run again, "
-                f"because {change}; the earlier {inflect('result', count)} "
-                f"{'would be' if self._dry_run else 'will be'} kept in {aside}"
+                f"dsgd-bench: {pluralize(count, f'stored {noun}')} {effect}, because "
+                f"{change}; {verb} the {inflect('result', count)} to {aside}"
             )
         if self._restored:
             printing.print_stderr(
