@@ -177,7 +177,7 @@ def test_a_plugin_is_published_as_its_hash():
         ("edges:/home/alice/g.txt", "edges:dir-#/g.txt"),
         ("/home/alice/net.py:make", "dir-#/net.py:make"),
         ("https://a:p@ss@x.invalid/d?sig=1", "https://(withheld)@x.invalid/d"),
-        ("~/data", "~/data"),
+        ("~/data", "dir-#"),
         ("data/x.csv", "data/x.csv"),
         ("mine@3fa2c17b:3", "mine@3fa2c17b:3"),
     ],
