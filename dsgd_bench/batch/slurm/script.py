@@ -1,5 +1,6 @@
 """Rendering of Slurm job scripts: ``#SBATCH`` lines and the commands to run trials."""
 
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -8,7 +9,6 @@ from dsgd_bench.batch import script
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.slurm import commands, gpus, memory, options, partitions
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.host.provenance import SECRET_NAME
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.network import AVERAGING_CORES
 
@@ -76,7 +76,7 @@ def assign_cores(submission: Submission, group: TrialGroup) -> TrialGroup:
     return replace(group, cores_per_rank=max(cores, threads))
 
 
-def save_user_variables() -> dict[str, str]:
+def save_user_variables(secret_name: re.Pattern[str]) -> dict[str, str]:
     """Return the exports with which a job passes on the user's ``SLURM_`` variables.
 
     Inside a job, these cannot be told from the variables that Slurm has set.
@@ -87,7 +87,7 @@ def save_user_variables() -> dict[str, str]:
             commands.KEPT_PREFIXES
         )
         is_plain = name.isidentifier() and value.isprintable()
-        if is_lost and is_plain and not SECRET_NAME.search(name):
+        if is_lost and is_plain and not secret_name.search(name):
             saved[f"{commands.SAVED_PREFIX}{name}"] = value
     return saved
 
