@@ -124,7 +124,6 @@ def _load_study(
 
 def describe_site(arguments: argparse.Namespace) -> "Site":
     """Return the place where the command's study will run."""
-    from dsgd_bench.config.networks import NodeChanges
     from dsgd_bench.study.preparation import Site
 
     return Site(
@@ -134,7 +133,6 @@ def describe_site(arguments: argparse.Namespace) -> "Site":
         arguments.gather_gpus,
         arguments.gather_places,
         getattr(arguments, "profile", None),
-        NodeChanges(arguments.node_gpus, arguments.node_bandwidth),
         trains=getattr(arguments, "trains", False),
     )
 

@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import structs
 
-from dsgd_bench.config import networks, read_study, shipped, sweep
+from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, problem_parts, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
@@ -48,8 +48,6 @@ class Site:
         Return the GPU and the cores of each rank, inside an MPI job; collective.
     profile : str or None
         The preset or machine profile of a simulated network.
-    node : NodeChanges
-        The changes to that network's nodes.
     trains : bool
         Whether the command runs or submits the study, unlike ``plan`` or ``status``.
     """
@@ -60,7 +58,6 @@ class Site:
     gather_gpus: Callable[[], Sequence[str]] = tuple
     gather_places: Callable[[], Sequence[LocalPlacement]] = tuple
     profile: str | None = None
-    node: networks.NodeChanges = networks.SAME_NODES
     trains: bool = True
 
 
@@ -127,7 +124,7 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
 def _fit_to_problem(study: Study, site: Site) -> Study:
     is_simulated = site.nodes_of == "network"
     profile = (site.profile or DEFAULT_PRESET) if is_simulated else None
-    study = message_fit.fit_to_model(study, profile, site.node)
+    study = message_fit.fit_to_model(study, profile)
     if (fitted := batch_fit.omit_balancing(study)) is not study:
         study = fitted
         _announce(f"balanced all-reduce is omitted, because {batch_fit.REASON}")

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dsgd_bench.analysis.probe_checks import Timing
-from dsgd_bench.config import networks, read_study
+from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import form_probes, message_fit, problem_cache
 from dsgd_bench.study.reuse.stored_probes import StoredProbes
@@ -13,7 +13,6 @@ from tests.support.paths import ROOT
 
 SWEEP = "problem.hidden=[33]", "study.ranks=2", 'axes.algorithms=["sgp"]'
 UNDISTURBED = 'axes.slowdowns=["none"]'
-SLOW_NODE = networks.NodeChanges(bandwidth=1e8)
 
 
 @pytest.fixture
@@ -35,8 +34,8 @@ def list_forms(study):
     [
         (40_000, ["network.inter_node.bandwidth=1e8"], ["ethernet-10"], True),
         (40_000, ["network.inter_node.bandwidth=1e10"], ["ethernet-10"], False),
-        (40_000, [], ["ethernet-10", SLOW_NODE], True),
-        (40_000, [], ["ethernet-10"], False),
+        (200_000, [], ["cloud-tcp"], True),
+        (200_000, [], ["ethernet-10"], False),
         (2_000_000, [], ["ethernet-10"], True),
         (5_000_000, ["compute.seconds=1.0"], ["ethernet-10"], False),
         (40_000, [], [], True),
@@ -70,7 +69,8 @@ def test_probes_decide_on_unknown_links(
 ):
     def read_timing(_, probe):
         gradient = 0.004 * probe.compute.accumulation
-        return Timing(gradient + seconds, gradient, 0.0, all_reduce=seconds)
+        timed = seconds if probe.algorithm.kind == "osgp" else None
+        return Timing(gradient + seconds, gradient, 0.0, all_reduce=timed)
 
     monkeypatch.setattr(StoredProbes, "check", lambda *_: True)
     monkeypatch.setattr(StoredProbes, "read_timing", read_timing)
