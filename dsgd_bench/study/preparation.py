@@ -20,7 +20,6 @@ from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import (
     allocation,
     batch_fit,
-    gpu_fit,
     message_fit,
     problem_cache,
     requested_gpus,
@@ -115,9 +114,9 @@ def prepare_study(
 
 def warn_of_shared_gpus(study: Study, site: Site) -> None:
     """Print a warning if ranks will share GPUs; collective inside an MPI job."""
-    if gpu_fit.uses_gpus(study):
+    if size_fit.uses_gpus(study):
         limit = _find_gpu_limit(study, site, site.machine)
-        if sharing := gpu_fit.describe_sharing(study, limit):
+        if sharing := size_fit.describe_sharing(study, limit):
             _announce(f"warning: {sharing}")
 
 
@@ -170,7 +169,7 @@ def _skip_oversized(study: Study, site: Site) -> Study:
 def _fit_to_hardware(study: Study, site: Site, machine: Machine) -> Study:
     if not size_fit.has_open_sizes(study):
         return study
-    if gpu_fit.uses_gpus(study):
+    if size_fit.uses_gpus(study):
         limit = _find_gpu_limit(study, site, machine)
         if not limit or limit.ranks < size_fit.MIN_RANKS:  # a warning follows
             return study
@@ -206,11 +205,11 @@ def _with_sizes(study: Study, unit: str, sizes: Sequence[int]) -> Study:
 
 def _find_gpu_limit(
     study: Study, site: Site, machine: Machine
-) -> gpu_fit.GpuLimit | None:
+) -> size_fit.GpuLimit | None:
     if site.rank_nodes:
-        return gpu_fit.find_limit_in_job(site.rank_nodes, site.gather_gpus())
+        return size_fit.find_gpu_limit_in_job(site.rank_nodes, site.gather_gpus())
     is_new_job = site.nodes_of == "machine"
-    return gpu_fit.find_limit(study.trials[0], machine, is_new_job=is_new_job)
+    return size_fit.find_gpu_limit(study.trials[0], machine, is_new_job=is_new_job)
 
 
 def _count_ranks_with_cores(study: Study, site: Site) -> int | None:

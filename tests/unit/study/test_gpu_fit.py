@@ -13,7 +13,7 @@ from dsgd_bench.cli.commands import plan, run, submit
 from dsgd_bench.cli.study_input import read_study_and_machine
 from dsgd_bench.config import read_study, shipped
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import allocation, gpu_fit
+from dsgd_bench.study import allocation, size_fit
 from tests.support.paths import ROOT
 
 MEASURED = ["compute.mode=measured", "compute.device=cuda"]
@@ -29,7 +29,7 @@ def host(monkeypatch):
 
     def prepare(gpus, **variables):
         visible = [str(number) for number in range(gpus)]
-        monkeypatch.setattr(gpu_fit, "list_visible_gpus", lambda: visible)
+        monkeypatch.setattr(size_fit, "list_visible_gpus", lambda: visible)
         for name, value in variables.items():
             monkeypatch.setenv(f"SLURM_{name}", str(value))
 
@@ -132,14 +132,14 @@ def test_a_slurm_job_counts_its_request(host, monkeypatch, variables, scontrol, 
     answer = SimpleNamespace(stdout=scontrol)
     monkeypatch.setattr(commands, "run_command", lambda _: answer)
     trial = read_study("smoke").trials[0]
-    assert gpu_fit.find_limit(trial, Machine()).ranks == ranks
+    assert size_fit.find_gpu_limit(trial, Machine()).ranks == ranks
 
 
 @pytest.mark.parametrize(("hosts", "ranks"), [("a:8,b:8", 2), ("a,b,c", 6)])
 def test_listed_hosts_have_the_gpus_of_this_one(host, hosts, ranks):
     host(2)
     machine = Machine(launcher=("mpiexec", "-hosts", hosts, "-n", "{ranks}"))
-    limit = gpu_fit.find_limit(read_study("smoke").trials[0], machine)
+    limit = size_fit.find_gpu_limit(read_study("smoke").trials[0], machine)
     assert (limit.per_node, limit.ranks) == (2, ranks)
     assert ("ranks_per_node = 2" in limit.remedy) == (ranks == 2)
 
