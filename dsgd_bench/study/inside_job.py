@@ -104,9 +104,9 @@ def run_study_in_mpi_job(
         with rank_process.heartbeat_only_watchdog(fabric):
             return fabric.gather(None if fabric.rank else decide())[0]
 
-    def review_folder() -> object:
+    def review_folder() -> None:
         venue = review.Venue(machine, rank_nodes)
-        return review.review(study.trials, results / study.name, venue)
+        review.review(study.trials, results / study.name, venue)
 
     rank_nodes = fabric.nodes()
     broadcast(review_folder)

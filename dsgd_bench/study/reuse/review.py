@@ -6,7 +6,7 @@ problem are reviewed too, because a report would rank them with the command's ow
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from dsgd_bench.io.phrases import inflect, pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import first_rank
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.reuse import rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
@@ -36,10 +37,11 @@ venue and whether models were requested, or None if its trial was not."""
 
 @dataclass
 class Review:
-    """The ids of the trials that a review has moved aside, and has restored."""
+    """The ids of the stale and of the restored trials, and lines for the user."""
 
     stale: set[str] = field(default_factory=set)
     restored: set[str] = field(default_factory=set)
+    lines: list[str] = field(default_factory=list)
 
 
 def begin_command(study: Study, results: Path) -> Study:
@@ -64,9 +66,7 @@ def begin_command(study: Study, results: Path) -> Study:
     return structs.replace(study, trials=inputs.with_inputs(study.trials))
 
 
-def review(
-    planned: Sequence[Trial], folder: Path, venue: Venue, *, dry_run: bool = False
-) -> Review:
+def review(planned: Sequence[Trial], folder: Path, venue: Venue) -> None:
     """Move aside the stale trials of a study's folder, restore others, and say so.
 
     Raises
@@ -76,10 +76,33 @@ def review(
     TraceError
         If a trial cannot be moved.
     """
+    for trial in {_identify_problem(x): x for x in reversed(planned)}.values():
+        workloads.describe(trial)  # while the problem is cached, and no rank waits
+    for line in _review(planned, folder, venue, dry_run=False).lines:
+        printing.print_stderr(line)
+
+
+def review_for_jobs(
+    planned: Sequence[Trial], folder: Path, machine: Machine, *, dry_run: bool
+) -> Review:
+    """Return and announce the trials that jobs must run again; raise as `review`.
+
+    The jobs move them aside, so the earlier answer stays while they are queued. Only a
+    return to earlier conditions takes effect at once, because it may need no job.
+    """
+    venue = Venue(machine, is_remote=True)
+    result = _review(planned, folder, venue, dry_run=True)
+    if result.restored and not dry_run:
+        result = _review(planned, folder, venue, dry_run=False)
+    for line in result.lines:
+        printing.print_stderr(line)
+    return result
+
+
+def _review(
+    planned: Sequence[Trial], folder: Path, venue: Venue, *, dry_run: bool
+) -> Review:
     examples = {_identify_problem(trial): trial for trial in reversed(planned)}
-    for trial in examples.values():
-        if not venue.is_remote:
-            workloads.describe(trial)  # while the problem is cached, and nobody waits
     places, result = TrialLocator(folder), Review()
     own = {places.of(trial).path: trial for trial in planned}
     undecided: list[TrialFolder] = []
@@ -89,7 +112,7 @@ def review(
         for place, trial in _pair_with_trials(parent, own, examples):
             if reviewer.judge(place, trial, is_planned=place.path in own):
                 undecided.append(place)
-        reviewer.announce()
+        result.lines += reviewer.describe()
         has_changed |= reviewer.has_changed
     # The forms and omissions of trials that never ran follow from the other runs.
     for place in undecided if has_changed else ():
@@ -176,18 +199,18 @@ class _FolderReview:
         if trial.sources and not (self._dry_run or path.exists()):
             workload_record.write(path, workloads.describe(trial))
 
-    def announce(self) -> None:
-        """Print how many runs were moved, and why."""
+    def describe(self) -> Iterator[str]:
+        """Yield lines that say how many runs are moved, and why."""
         noun, aside = NOUNS.get(self._parent.name, "trial"), self._parent / STALE
-        verb = "would move" if self._dry_run else "moved"
+        verb = "the jobs move" if self._dry_run else "moved"
         for (change, is_planned), count in self._changes.items():
             effect = "must run again" if is_planned else "cannot count"
-            printing.print_stderr(
+            yield (
                 f"dsgd-bench: {pluralize(count, f'stored {noun}')} {effect}, because "
                 f"{change}; {verb} the {inflect('result', count)} to {aside}"
             )
         if self._restored:
-            printing.print_stderr(
+            yield (
                 f"dsgd-bench: {'would restore' if self._dry_run else 'restored'} "
                 f"{pluralize(self._restored, noun)} of today's conditions from {aside}"
             )

@@ -201,13 +201,14 @@ def test_versions_and_nodes_are_compared_where_the_trial_runs(measured):
     assert rule.find_change(trial, folder, Venue(CLUSTER)).startswith("mpi4py was 1.0")
 
 
-def test_a_dry_run_counts_a_stale_trial_and_moves_nothing(measured):
+def test_submit_leaves_a_stale_trial_to_its_job_and_restores_it_later(measured):
     trial, folder = measured
-    venue = Venue(with_slurm(partition="ib"), is_remote=True)
-    found = review.review([trial], folder.path.parent, venue, dry_run=True)
+    other, study = with_slurm(partition="ib"), folder.path.parent
+    found = review.review_for_jobs([trial], study, other, dry_run=False)
     assert (found.stale, folder.ready.exists()) == ({folder.name}, True)
-    review.review([trial], folder.path.parent, venue)
-    assert not folder.path.exists()
-    back = Venue(CLUSTER, is_remote=True)
-    assert review.review([trial], folder.path.parent, back).restored == {folder.name}
+    review.review([trial], study, Venue(other))
+    for dry_run in True, False:
+        assert not folder.path.exists()
+        found = review.review_for_jobs([trial], study, CLUSTER, dry_run=dry_run)
+        assert found.restored == {folder.name}
     assert folder.ready.exists()
