@@ -463,9 +463,8 @@ class DistributedOptimizer(Optimizer):
             run.fail(error)
             raise
         self._run, self._saved, self._idle = run, RankState(), IdleTimer()
-        parts = self.size // (mesh or 1)  # FSDP has already averaged within its mesh
         is_identical = "identical" in self._settings.algorithm.traits
-        self._guards.install(averages_gradients=is_identical and parts > 1)
+        self._guards.install(averages_gradients=is_identical)
         if self.size > 1 and has_process_group(self.size):
             self._detector = DeadlockDetector(self.rank, self.size)
         world.open_blocks().append(self._block)
