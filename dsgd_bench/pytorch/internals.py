@@ -3,6 +3,7 @@
 They have no public equivalent, so check this module against each new PyTorch release.
 """
 
+import inspect
 import sys
 import weakref
 from collections import OrderedDict
@@ -68,8 +69,8 @@ def observing_clipping(observe: Callable[[Clipping], None]) -> Iterator[None]:
 
     def observed(tensors: Any, *args: Any, **kwargs: Any) -> Any:
         if not torch.compiler.is_compiling():
-            frame = sys._getframe(1)
-            while frame.f_code is observed.__code__ and frame.f_back:  # nested blocks
+            frame: Any = inspect.currentframe()
+            while frame.f_code is observed.__code__:  # once for each nested block
                 frame = frame.f_back
             caller = frame.f_locals
             if "clip_value" in caller:

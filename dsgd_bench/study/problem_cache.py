@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Hashable
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
-from typing import cast
+from typing import Any, cast
 
 import msgspec
 
@@ -17,7 +17,22 @@ from dsgd_bench.plugins import opened_files
 from dsgd_bench.problems.base import ProblemExtras, extras_of
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study.problem_outline import ProblemOutline
+
+
+class ProblemOutline(ProblemExtras):
+    """The attributes of a `TorchProblem` that planning reads; it cannot compute."""
+
+    def __init__(self, problem: Any) -> None:
+        self.samples, self.held = problem.samples, problem.held
+        self.dimension, self.dtype = problem.dimension, problem.dtype
+        self.data_bytes, self.labels = problem.data_bytes, problem.labels
+        self.metric = problem.metric
+        self.samples_validation = problem.samples_validation
+        self.preprocessing = problem.preprocessing
+        self.can_run = problem.can_run
+        self.needs_full_batches = problem.needs_full_batches
+        self.updates_buffers = problem.updates_buffers
+        self.sums_loss = problem.sums_loss
 
 
 @dataclass(frozen=True)
