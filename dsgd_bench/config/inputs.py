@@ -41,12 +41,17 @@ _kept: dict[tuple[str, str], bool] = {}
 
 
 def classify_arguments(trials: Iterable[Trial]) -> dict[tuple[str, str], bool]:
-    """Return whether each section and text of `candidate_paths` is a trial's input."""
+    """Return whether each section and text of `candidate_paths` is a trial's input.
+
+    A setting that has an input also gets an entry, for a copy under another path.
+    """
     found: dict[tuple[str, str], bool] = {}
     for trial in trials:
-        for section, _, text in candidate_paths(trial):
+        own = {(file.section, file.path) for file in trial.inputs}
+        for section, setting, text in candidate_paths(trial):
             found.setdefault((section, text), False)
-        found |= {(file.section, file.path): True for file in trial.inputs}
+            if (section, text) in own:
+                found[section, text] = found[f"{section}.{setting}", ""] = True
     return found
 
 
@@ -287,8 +292,9 @@ def _is_input(trial: Trial, section: str, setting: str, text: str, path: Path) -
     is_users = loader.is_pinned(problem.kind) or setting != "file"
     if not (trial.sources and (is_users or setting in user_arguments(problem))):
         return True  # a built-in component reads it
-    if (section, text) in _kept:
-        return _kept[section, text]
+    for key in (section, text), (f"{section}.{setting}", ""):
+        if key in _kept:
+            return _kept[key]
     if section != "problem":  # no build shows what it does
         return "/" in text or not path.is_dir()
     opened = opened_files.of_problem(trial)

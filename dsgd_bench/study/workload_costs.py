@@ -19,6 +19,7 @@ from dsgd_bench.study.pilot import calibration, duration
 from dsgd_bench.study.pilot.runs import is_workload
 from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.ranks.series import identify_series
+from dsgd_bench.study.reuse import rule
 from dsgd_bench.trace.trials import TrialLocator
 
 ASSUMED_SECONDS = 0.1
@@ -222,7 +223,13 @@ def _list_unsettled(study: Study, setup: PilotSetup) -> Sequence[Trial]:
     if not folder.is_dir():
         return study.trials
     places = TrialLocator(folder)
-    return [trial for trial in study.trials if not places.of(trial).is_settled]
+    venue = rule.Venue(setup.machine or Machine(), is_remote=True)
+    unsettled = []
+    for trial in study.trials:
+        place = places.of(trial)
+        if not place.is_settled or rule.find_change(trial, place, venue):
+            unsettled.append(trial)
+    return unsettled
 
 
 def _build_stage(runs: int, spent: Duration, ranks: int) -> Stage:

@@ -42,6 +42,18 @@ def test_the_report_has_the_stored_times_and_results(name):
 
 
 @pytest.mark.parametrize("name", FINISHED)
+def test_the_same_command_trains_nothing(name, monkeypatch):
+    monkeypatch.delenv("DSGD_BENCH_SIMULATED_SEEDS")  # they decide what is confirmed
+
+    def list_traces():
+        return {path: path.stat().st_mtime_ns for path in Path(name).rglob("trace.h5")}
+
+    before = list_traces()
+    assert dispatch.main([*FINISHED[name], f"--results={name}"]) in (0, 4)
+    assert list_traces() == before
+
+
+@pytest.mark.parametrize("name", FINISHED)
 def test_the_bundle_passes(name):
     assert check_bundle(Path(f"{name}.tar.gz")).differences == ()
 

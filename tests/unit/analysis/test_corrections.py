@@ -7,6 +7,7 @@ import pytest
 
 from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.metrics.slow_all_reduces import SLOW_ALL_REDUCES, SLOW_RATIO
+from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.tools.history import trends
 from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import RunSet
@@ -32,6 +33,32 @@ def measured(kind, settings, seconds, provenance):
         )
         for run in config_runs(kind)
     )
+
+
+@pytest.mark.parametrize(
+    ("optimizer", "code", "fault"),
+    [
+        ("adam", "net = torch.compile(net)", "torch.compile"),
+        ("adam", "re.compile('x'); getattr(p, 'exempt', 0)", ""),
+        ("make@3fa2c17b", "getattr(p, 'exempt', 0)", "attributes"),
+        ("make@3fa2c17b", "p.ndim", ""),
+    ],
+)
+def test_a_workload_is_repeated_only_if_its_code_met_the_fault(optimizer, code, fault):
+    settings = {"problem.kind": "torch", "optimizer.kind": optimizer}
+    settings["compute.mode"] = "measured"
+    run, *_ = measured("allreduce", settings, 1, {revision.KEY: 4})
+    found = corrections.find_repaired_fault(run, [PluginSource("own.py", code)])
+    assert fault in found if fault else not found
+
+
+@pytest.mark.parametrize(("trace_format", "is_wrong"), [(16, True), (17, False)])
+def test_batch_norm_of_simulated_groups_was_wrong_before_0_13(trace_format, is_wrong):
+    settings = {"problem.batch_norm": True}
+    run, *_ = measured("sgp", settings, 1, {revision.KEY: 4})
+    trial = replace(run.trial, ranks_per_worker=2)
+    run = replace(run, trial=trial, fabric="virtual", trace_format=trace_format)
+    assert ("normalized" in corrections.find_repaired_fault(run, ())) == is_wrong
 
 
 @pytest.mark.parametrize("earlier", [{}, {"emulation_rule": "2"}], ids=str)

@@ -30,6 +30,8 @@ PLUGIN = """
 class Own:
     def __init__(self, *, root="", more=()):
         self.samples, self.dimension = 64, 1
+        if root:
+            open(f"{root}/times.txt").close()
     def gradient(self, x, indices, out):
         return 0.0
 """
