@@ -32,6 +32,7 @@ from dsgd_bench.study.ranks import (
 )
 from dsgd_bench.study.ranks.watchdog import Watchdog
 from dsgd_bench.study.reuse import review
+from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.runner import Decision
 from dsgd_bench.study.standard import failed_forms, trial_order
@@ -105,7 +106,7 @@ def run_study_in_mpi_job(
             return fabric.gather(None if fabric.rank else decide())[0]
 
     def review_folder() -> None:
-        venue = review.Venue(machine, rank_nodes)
+        venue = Venue(machine, rank_nodes)
         review.review(study.trials, results / study.name, venue)
 
     rank_nodes = fabric.nodes()

@@ -51,6 +51,7 @@ from dsgd_bench.study.ranks import requirements, series, stale_segments, stoppin
 from dsgd_bench.study.ranks.rank_launcher import RankLauncher
 from dsgd_bench.study.ranks.trial_launch import launch_trial
 from dsgd_bench.study.reuse import review, workloads
+from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.standard import rounds, trial_order
 from dsgd_bench.study.standard.failed_forms import describe_left_out
@@ -136,7 +137,7 @@ def run_study(
     TraceError
         If the results folder cannot be written.
     """
-    review.review(study.trials, results / study.name, review.Venue(machine))
+    review.review(study.trials, results / study.name, Venue(machine))
     choose = partial(
         form_probes.choose_forms,
         study,

@@ -22,6 +22,7 @@ from dsgd_bench.study.pilot.rate_search import read_curve
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.reuse import review
+from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.stacked.curves import Curve
 from dsgd_bench.trace.trials import PILOT_RUNS, TrialLocator
 
@@ -78,7 +79,7 @@ class RunStore:
         """
         places = TrialLocator(self.folder / PILOT_RUNS)
         is_remote = bool(self.ranks) and self.launched_ranks < math.inf
-        venue = review.Venue(self.machine, is_remote=is_remote)
+        venue = Venue(self.machine, is_remote=is_remote)
         review.review(trials, places.study_folder, venue)
         while due := [x for x in trials if not places.of(x).ready.exists()]:
             if self.check_first:
