@@ -2,6 +2,8 @@
 
 from dsgd_bench.batch import JobVariables
 
+PARTITION_VARIABLE = "SLURM_JOB_PARTITION"
+
 NODE_VARIABLE = "SLURMD_NODENAME"
 """The name of a task's node in Slurm, which may differ from its host name."""
 

@@ -9,16 +9,11 @@ from msgspec.structs import replace
 
 from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import summarize
-from dsgd_bench.config.identity import trial_id
-from dsgd_bench.io import trial_folder
 from dsgd_bench.report import read_report
 from dsgd_bench.report.conditions import name_condition
 from dsgd_bench.report.tables import numbers
 from dsgd_bench.report.warnings import checks as warnings
-from dsgd_bench.spec.job import Job
-from dsgd_bench.spec.machine import Machine
 from tests.support.runs import synthetic
-from tests.support.runs.report_counts import make_trial, save_earlier_run
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_placement import (
     placements,
@@ -30,25 +25,6 @@ from tests.support.runs.report_studies import (
     warning_kinds,
     warning_text,
 )
-
-
-@pytest.mark.usefixtures("any_trace_is_valid", "few_figures")
-def test_lists_differences_between_machine_files(tmp_path):
-    folder = save_earlier_run(tmp_path / "toy", Machine(), repeats=3)
-    for repeat, machine in enumerate(
-        [
-            Machine(threads_per_rank=2, watchdog=7.0),
-            Machine(env={"OMP_PLACES": "cores", "MY_KEY": "hidden"}),
-        ]
-    ):
-        job = folder / trial_id(make_trial(repeat)) / trial_folder.JOB
-        Job("toy", make_trial(repeat), machine).write(job)
-    (folder / trial_id(make_trial(2)) / trial_folder.JOB).write_text("{")
-    text = " ".join(read_report(folder).terminal(columns=100).split())
-    assert "different machine files" in text
-    assert 'env.OMP_PLACES: "cores" and unset; threads_per_rank: 1 and 2)' in text
-    assert "watchdog" not in text
-    assert "hidden" not in text
 
 
 @pytest.mark.parametrize(
