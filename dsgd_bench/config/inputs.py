@@ -309,11 +309,11 @@ def _is_read(directory: Path, opened: opened_files.OpenedFiles) -> bool:
     read = {x for x in opened.built - opened.written if x.is_relative_to(directory)}
     if read:  # a package may have the name of an argument's value
         return any(file.suffix != ".py" for file in read)
+    if any(x.suffix in NATIVE_SUFFIXES for x in islice(directory.rglob("*"), 100)):
+        return True
     if any(file.is_relative_to(directory) for file in opened.written):
         return False
-    if any(folder.is_relative_to(directory) for folder in opened.listed):
-        return True
-    return any(x.suffix in NATIVE_SUFFIXES for x in islice(directory.rglob("*"), 100))
+    return any(folder.is_relative_to(directory) for folder in opened.listed)
 
 
 def _holds_working_folder(directory: Path) -> bool:

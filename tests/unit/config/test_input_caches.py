@@ -16,6 +16,7 @@ from pathlib import Path
 class Bowl:
     samples, dimension = 8, 2
     def __init__(self, *, data_dir: str = "", seed: int = 0):
+        Path(data_dir, "train.txt").read_text()
         cache = Path(data_dir, {name})
         cache.parent.mkdir(exist_ok=True)
         cache.write_text({content})
