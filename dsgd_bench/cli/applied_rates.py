@@ -5,28 +5,18 @@ from collections.abc import Iterator, Sequence
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.display_names import name_kind
-from dsgd_bench.config.cells import forms, problem_parts, resolve
+from dsgd_bench.config.cells import problem_parts, resolve
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.trial import Study, Trial
-
-CONTENDERS_NOTE = (
-    "--contenders can neither omit nor search a row whose learning rate or momentum is "
-    "written: remove these keys to train fewer rows"
-)
 
 
 def describe(study: Study) -> Iterator[str]:
     """Yield a line for each written setting that is not applied just as it is."""
     is_written = [trial.origins.get("rate") == "written" for trial in study.trials]
-    options = forms.read_options(study.tables)
-    if options and options.contenders and any(is_written):
-        yield CONTENDERS_NOTE
     for part in problem_parts.split_study(study) if any(is_written) else ():
         lacks_rate = resolve.is_open(part.tables, resolve.LR)
         lacks_momentum = resolve.is_open(part.tables, resolve.MOMENTUM)
-        if resolve.LR in resolve.list_for_pilot(part):
-            continue  # a preview does not know the rate
         settings: dict[tuple[float, float | None], list[Trial]] = defaultdict(list)
         for trial in part.trials:
             spec = trial.optimizer

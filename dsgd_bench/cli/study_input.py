@@ -80,7 +80,6 @@ def read_named_study(
 
     These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
     otherwise those of the simulated network, the batch job or the machine file.
-    A pilot chooses the settings that the study leaves open.
     """
     return _prepare_study(_load_study(arguments, changes, node_sizes), arguments)
 
@@ -89,7 +88,7 @@ def _load_study(
     arguments: argparse.Namespace, changes: Sequence[str], node_sizes: Sequence[int]
 ) -> "Study":
     from dsgd_bench.config import networks
-    from dsgd_bench.config.cells import open_forms
+    from dsgd_bench.config.cells import candidates
     from dsgd_bench.study import allocation, loader
 
     if "submitted_study" in arguments:  # in a pilot's job
@@ -114,7 +113,7 @@ def _load_study(
         benchmark_options.check_plugin_options(arguments)
         raise
     if getattr(arguments, "tune", False):  # before any pilot or job
-        open_forms.check_tunable(study)
+        candidates.check_tunable(study)
     if "results" not in arguments:
         return study
     from dsgd_bench.study.reuse import review
@@ -143,16 +142,10 @@ def _prepare_study(
     """Apply `preparation.prepare_study`, and keep its sizes as ``fitted_sizes``."""
     from dsgd_bench.study import preparation
 
-    def calibrate(study: "Study", machine: Machine) -> "Study":
-        from dsgd_bench.cli import command_pilot
-
-        return command_pilot.calibrate(study, arguments, machine)
-
     selects = getattr(arguments, "ranks", None) or getattr(arguments, "trials", None)
     prepared = preparation.prepare_study(
         study,
         describe_site(arguments),
-        calibrate,
         fits_job=fit_job and not selects,
         fits_hardware=not selects,
         is_fitted="submitted_study" in arguments,

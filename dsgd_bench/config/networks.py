@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from dsgd_bench.config import from_dict, groups, nodes
-from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, resolve
+from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, searches
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
 from dsgd_bench.config.validation import link_rates
@@ -217,7 +217,9 @@ def with_simulated_network(
         study = with_networks(study, lambda trial: _network_with(trial, seed=seed))
     kept = []
     for part in problem_parts.split_study(study):
-        searched = resolve.follow_networks(part.trials, part.tables)
+        searched = [
+            searches.apply(x) if searches.has_search(x) else x for x in part.trials
+        ]
         kept += form_choice.keep_best(searched, part.tables)
     study = structs.replace(study, trials=tuple(kept))
     return benchmark_targets.reduced_for_simulation(study)

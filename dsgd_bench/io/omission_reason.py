@@ -67,5 +67,8 @@ class OmissionReason(str):
         return reason
 
 
+FAILURE_CAUSE = "failure"
+"""The cause of a rival that has never finished a run."""
+
 IDLE_LINKS = OmissionReason.create("pilot", "the model does not load the links")
 """The reason for a form for large messages that probes show to be needless."""

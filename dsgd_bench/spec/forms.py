@@ -46,10 +46,10 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         The conditions in which an algorithm also runs as it is written, although a form
         replaces it: ``none``, those of the ``slowdowns``, or ``all``. An override that
         lists several values of ``algorithm.kind`` sets it. Probes ignore it.
-    contenders : bool
-        Whether only the forms train that probes predict to be within 1.15 of the best
-        all-reduce, or of the best rival. A workload's contenders get a search of their
-        learning rate. It implies `probe`.
+    contenders : bool or None
+        Whether only the forms train that could win. For your own problem, that is the
+        default, and they race; false trains every row once. For the digits, true keeps
+        those that probes predict to be within 1.15 of the best of their side.
     always : tuple of str
         The algorithms that `contenders` never omits. ``--add`` lists its own.
     """
@@ -63,7 +63,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     large_problem: bool = False
     model_bytes: ByteCount = 0
     plain: Literal["none", "slowdowns", "all"] = "none"
-    contenders: bool = False
+    contenders: bool | None = None
     always: tuple[str, ...] = ()
 
 

@@ -80,7 +80,7 @@ def estimate_trials(
         with suppress(Exception):  # the trial reports a fault of the user's code
             costs[index] = _estimate_cost(trials[index], machine)
     estimates: list[float | None] = [None] * len(trials)
-    for index, cost in zip(costs, plan.apply_probes([*costs.values()]), strict=True):
+    for index, cost in costs.items():
         with suppress(Exception):
             seconds = _estimate(cost, machine, is_search=False)
             if seconds is not None and cost.trial.network and not cost.is_omitted:

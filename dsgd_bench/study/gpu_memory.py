@@ -5,7 +5,6 @@ from pathlib import Path
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.display_names import name_kind
-from dsgd_bench.config.cells import open_forms
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.spec.memory import GPU_CAPACITY_KEY, format_gib
@@ -41,7 +40,7 @@ def check_rows(
     capacity = max(capacity, count_gpu_vectors(first) * plan.model_bytes(first))
     least: dict[str, float] = {}
     most: dict[str, float] = {}
-    for trial in (*trials, *open_forms.unfold(trials)):
+    for trial in trials:
         name, model_bytes = name_row(trial), plan.model_bytes(trial)
         needed = count_gpu_vectors(trial) * model_bytes
         certain = needed - TOLERANCE_MODELS * model_bytes

@@ -20,7 +20,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, form_probes, outcomes, runner
+from dsgd_bench.study import allocation, outcomes, runner
 from dsgd_bench.study.outcomes import FINISHED, STOPPED, TrialResult, omitted
 from dsgd_bench.study.ranks import (
     rank_process,
@@ -98,9 +98,6 @@ def run_study_in_mpi_job(
     with rank_process.progress_watchdog(fabric, machine.watchdog):
         shared_folder.check_in_job(results / study.name, fabric)
 
-    def run_probes(probes: Study, folder: Path) -> outcomes.StudyOutcome:
-        return run_study_in_mpi_job(probes, machine, folder, display, fabric)
-
     def broadcast(decide: Callable[[], object]) -> object:
         with rank_process.heartbeat_only_watchdog(fabric):
             return fabric.gather(None if fabric.rank else decide())[0]
@@ -111,20 +108,10 @@ def run_study_in_mpi_job(
 
     rank_nodes = fabric.nodes()
     broadcast(review_folder)
-    choose = partial(
-        form_probes.choose_forms,
-        study,
-        machine,
-        results,
-        run_probes,
-        broadcast,
-        rank_nodes,
-    )
-    study, probe_failures = choose()
     is_benchmark = any(trial.benchmark for trial in study.trials)
     keeps_failures = is_benchmark and not policy.retries
     outcome = runner.begin_study(study, results, machine, keeps_failures=keeps_failures)
-    outcome.rank_nodes, outcome.probe_failures = rank_nodes, probe_failures
+    outcome.rank_nodes = rank_nodes
     if fabric.rank:
         outcome.pilot = None  # it reads traces, and only rank 0 decides
     if is_benchmark and fabric.rank == 0:
@@ -133,22 +120,20 @@ def run_study_in_mpi_job(
         requirements.warn_of_outdated_packages()
         requirements.check_cupy(study.trials, outcome.is_settled)
     training = SharedTraining(study.trials, outcome.places)
-    while study.trials:
-        with (
-            rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog,
-            job_cache.keep_setup(fabric),
-        ):
-            _JobRun(
-                fabric,
-                study,
-                outcome,
-                training,
-                watchdog,
-                display,
-                policy,
-                keeps_failures,
-            ).process_all()
-        study = runner.add_contenders(study, outcome, choose)
+    with (
+        rank_process.progress_watchdog(fabric, machine.watchdog) as watchdog,
+        job_cache.keep_setup(fabric),
+    ):
+        _JobRun(
+            fabric,
+            study,
+            outcome,
+            training,
+            watchdog,
+            display,
+            policy,
+            keeps_failures,
+        ).process_all()
     return outcome
 
 

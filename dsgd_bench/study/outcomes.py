@@ -24,15 +24,12 @@ from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace import benchmark_record
-from dsgd_bench.trace.trials import PROBES, SEARCHES, TrialLocator
+from dsgd_bench.trace.trials import PROBES, TrialLocator
 
 if TYPE_CHECKING:
     from dsgd_bench.study.standard.pilot import Pilot
 
-PURPOSES = {
-    PROBES: ("Choosing the forms", "probe"),
-    SEARCHES: ("Searching the learning rates", "run"),
-}
+PURPOSES = {PROBES: ("Timing the forms", "probe")}
 """The `Countdown.purpose` of the trials in a study's subfolders."""
 
 
@@ -118,8 +115,6 @@ class StudyOutcome:
         Start time of this run, even if earlier failures are kept.
     countdown : Countdown
         The trials that this run has yet to execute.
-    probe_failures : dict of str to str
-        The id of each trial that has no form because a probe failed, and the reason.
     completed : set of str
         The ids of the trials that have finished since disturbed ones were repeated.
     """
@@ -140,7 +135,6 @@ class StudyOutcome:
     confirmations: list[Trial] = field(default_factory=list)
     began: float = 0.0
     countdown: Countdown = field(default_factory=Countdown)
-    probe_failures: dict[str, str] = field(default_factory=dict)
     completed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:

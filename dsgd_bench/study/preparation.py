@@ -8,7 +8,7 @@ from typing import Literal
 from msgspec import structs
 
 from dsgd_bench.config import read_study, shipped, sweep
-from dsgd_bench.config.cells import forms, problem_parts, requests, throttle
+from dsgd_bench.config.cells import forms, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.host import environment
 from dsgd_bench.host.placement import LocalPlacement
@@ -21,13 +21,11 @@ from dsgd_bench.study import (
     allocation,
     batch_fit,
     message_fit,
+    optimizer_fit,
     problem_cache,
     requested_gpus,
     size_fit,
 )
-
-Pilot = Callable[[Study, Machine], Study]
-"""A function that returns a study with its pilot's choices."""
 
 
 @dataclass(frozen=True)
@@ -63,13 +61,12 @@ class Site:
 def prepare_study(
     study: Study,
     site: Site,
-    pilot: Pilot,
     *,
     fits_job: bool = False,
     fits_hardware: bool = True,
     is_fitted: bool = False,
 ) -> Study:
-    """Return a study with its sizes, device, pilot's choices, throttle and targets.
+    """Return a study with its sizes, device, forms, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
@@ -80,7 +77,7 @@ def prepare_study(
     Raises
     ------
     ConfigError
-        If the study does not suit the site, or its pilot cannot give an answer.
+        If the study does not suit the site.
     """
     problem_cache.forget()
     machine, is_measured = site.machine, site.nodes_of != "network"
@@ -89,7 +86,6 @@ def prepare_study(
     if site.nodes_of == "job":
         machine = requested_gpus.add_job_gpus(machine)
 
-    # The pilot runs on the study's device, for its sizes and forms.
     if is_measured and not is_fitted:
         if site.trains:
             is_new_job = site.nodes_of == "machine"
@@ -102,10 +98,6 @@ def prepare_study(
     if fits_hardware:
         study = _keep_contenders_size(study)
     study = _fit_to_problem(study, site)
-    if problem_parts.list_unpiloted(study):
-        study = pilot(study, machine)
-
-    # An emulated size and a throttle do not affect the pilot's choices.
     if is_measured:
         study = requested_gpus.use_job_gpus(study, machine)
         study = throttle.with_throttle(study, machine, site.rank_nodes)
@@ -121,6 +113,7 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
 
 
 def _fit_to_problem(study: Study, site: Site) -> Study:
+    study = optimizer_fit.with_families(study)
     is_simulated = site.nodes_of == "network"
     profile = (site.profile or DEFAULT_PRESET) if is_simulated else None
     study = message_fit.fit_to_model(study, profile)

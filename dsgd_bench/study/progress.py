@@ -21,7 +21,6 @@ from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
-from dsgd_bench.study.form_probes import advise_probes
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.standard.workload_timing import is_timed_by_ranks
@@ -325,8 +324,7 @@ def describe_round(countdown: Countdown) -> list[str]:
         processes = min(countdown.processes, len(trials))
         duration += f" in {processes} processes" if processes > 1 else ""
     if trials[0].trains:
-        advice = advise_probes(trials, countdown.seconds_left)
-        return [f"{count} on {sizes} {ranks}; {duration}.", *advice]
+        return [f"{count} on {sizes} {ranks}; {duration}."]
     text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
     if any(map(is_timed_by_ranks, trials)):
         text += " The first trial times your workload, and corrects this estimate."

@@ -9,8 +9,7 @@ then takes each trial through the same steps:
 4. Record its result in the `StudyOutcome`.
 
 Disturbed trials then run once more.
-A benchmark repeats these steps for each round of confirming trials (`rounds`), and
-``forms.contenders`` for each of the `contender_rounds`.
+A benchmark repeats these steps for each round of confirming trials (`rounds`).
 If this process is itself a rank of an MPI job, `inside_job` takes the same steps on the
 ranks of that job.
 """
@@ -18,7 +17,7 @@ ranks of that job.
 import enum
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
@@ -26,7 +25,6 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from msgspec import structs
 
 from dsgd_bench.config import inputs
-from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.standard.benchmark_forms import is_pilot
 from dsgd_bench.errors import ConfigError, LaunchError, TraceError
 from dsgd_bench.host import shared_memory
@@ -36,7 +34,7 @@ from dsgd_bench.io.trial_folder import NOT_RUN, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import form_probes, lock, memory, results_folder
+from dsgd_bench.study import lock, memory, results_folder
 from dsgd_bench.study.outcomes import (
     FINISHED,
     REUSED,
@@ -92,9 +90,6 @@ class Decision(enum.Enum):
     FORM_FAILED = enum.auto()
     """Another trial of the same form of a benchmark's algorithm has failed."""
 
-    PROBE_FAILED = enum.auto()
-    """A probe has failed, so the trial has no form."""
-
 
 class SharedRound(NamedTuple):
     """The open jobs that a run offers to its helpers, and its `StudyOutcome.since`."""
@@ -103,13 +98,15 @@ class SharedRound(NamedTuple):
     since: float
 
 
-def run_study(
+def run_study(  # noqa: PLR0913 (the last three depend on the place)
     study: Study,
     machine: Machine,
     results: Path,
     display: StudyDisplay,
     execute: TrialExecutor | None = None,
     helpers: "HelperPool | None" = None,
+    *,
+    launcher: RankLauncher | None = None,
 ) -> StudyOutcome:
     """Run every trial that is not finished.
 
@@ -127,6 +124,8 @@ def run_study(
     helpers : HelperPool, optional
         Processes that `join_study`. Their trials are waited for and count as part of
         this run.
+    launcher : RankLauncher, optional
+        A launcher whose ranks outlast this study.
 
     Raises
     ------
@@ -138,21 +137,11 @@ def run_study(
         If the results folder cannot be written.
     """
     review.review(study.trials, results / study.name, Venue(machine))
-    choose = partial(
-        form_probes.choose_forms,
-        study,
-        machine,
-        results,
-        lambda probes, folder: run_study(probes, machine, folder, display, execute),
-    )
-    study, probe_failures = choose()
     outcome = begin_study(study, results, machine)
-    outcome.probe_failures = probe_failures
     outcome.has_helpers = helpers is not None
     outcome.countdown.processes += helpers.limit if helpers else 0
-    while study.trials:
-        _run_trials(study, outcome, display, execute, helpers)
-        study = add_contenders(study, outcome, choose)
+    with nullcontext(launcher) if launcher else RankLauncher() as used:
+        _run_trials(study, outcome, display, execute or used, helpers)
     return outcome
 
 
@@ -160,37 +149,36 @@ def _run_trials(
     study: Study,
     outcome: StudyOutcome,
     display: StudyDisplay,
-    execute: TrialExecutor | None,
+    execute: TrialExecutor | RankLauncher,
     helpers: "HelperPool | None",
 ) -> None:
-    """Run trials whose forms are chosen, and the confirmations of a benchmark."""
+    """Run the trials of a study, and the confirmations of a benchmark."""
     from dsgd_bench.study.reuse import disturbed_trials  # most ranks need no analysis
 
     machine = outcome.machine
-    jobs, launcher = build_jobs(study, machine), RankLauncher()
-    if execute is None:
+    jobs = build_jobs(study, machine)
+    if isinstance(execute, RankLauncher):
         shared_memory.remove_leftovers()  # segments left by a run that was killed
         stale_segments.remove(machine)
         jobs = requirements.order_to_fail_early(series.order_in_series(jobs))
         requirements.warn_of_outdated_packages()
         execute = partial(
             launch_trial,
-            launcher=launcher,
+            launcher=execute,
             countdown=outcome.countdown,
             display=display,
         )
     process = _create_processor(outcome, display, execute)
-    with launcher:
-        while jobs:
-            outcome.count_open([job.trial for job in jobs])
-            display.expecting(outcome.countdown)
-            if helpers is None:
-                _process_round(jobs, outcome, process)
-            else:
-                _share_round(jobs, outcome, process, helpers)
-            for repeats in disturbed_trials.list_repeats(jobs, outcome):
-                _process_round(repeats, outcome, process)
-            jobs = add_confirmations(study, outcome)
+    while jobs:
+        outcome.count_open([job.trial for job in jobs])
+        display.expecting(outcome.countdown)
+        if helpers is None:
+            _process_round(jobs, outcome, process)
+        else:
+            _share_round(jobs, outcome, process, helpers)
+        for repeats in disturbed_trials.list_repeats(jobs, outcome):
+            _process_round(repeats, outcome, process)
+        jobs = add_confirmations(study, outcome)
 
 
 def join_study(
@@ -292,26 +280,6 @@ def add_confirmations(study: Study, outcome: StudyOutcome) -> list[Job]:
     return [structs.replace(job, largest=False) for job in jobs]
 
 
-def add_contenders(
-    study: Study,
-    outcome: StudyOutcome,
-    choose: Callable[..., tuple[Study, dict[str, str]]],
-) -> Study:
-    """Add the trials of the next of the `contender_rounds` to `outcome`; return them.
-
-    `choose` is `form_probes.choose_forms` for the whole study.
-    """
-    added: tuple[Trial, ...] = ()
-    if any(trial.contends for trial in study.trials) and not (
-        outcome.stopped or outcome.probe_failures
-    ):
-        chosen, _ = choose(failed_ids={trial_id(x) for x, _ in outcome.failed})
-        known = set(map(trial_id, outcome.planned))
-        added = tuple(x for x in chosen.trials if trial_id(x) not in known)
-        outcome.planned = (*outcome.planned, *added)
-    return structs.replace(study, trials=added)
-
-
 def _warn_of_second_command(folder: Path) -> None:
     """Warn of what an unknown launcher would cause: one command for each process."""
     printing.print_stderr(
@@ -355,13 +323,14 @@ def build_jobs(study: Study, machine: Machine) -> list[Job]:
     """
     max_ranks = max((trial.mpi_ranks for trial in study.trials), default=0)
     demands = memory.shared_demands(study.trials)
+    name = study.parent or study.name
     jobs = []
     for trial, demand in zip(study.trials, demands, strict=True):
         # The trial holds the values of the swept variables.
         env = {k: v for k, v in machine.default_env.items() if k not in trial.env}
         unswept = structs.replace(machine, env=env)
         largest = trial.mpi_ranks == max_ranks
-        jobs.append(Job(study.name, trial, unswept, largest=largest, demand=demand))
+        jobs.append(Job(name, trial, unswept, largest=largest, demand=demand))
     return sorted(jobs, key=lambda job: not is_pilot(job.trial))
 
 
@@ -435,8 +404,6 @@ def lock_and_start(
                 result = _start_locked_trial(job, folder, training, start)
             elif result in (Decision.OMIT, Decision.FORM_FAILED):
                 result = leave_out(job, folder, outcome)
-            elif result is Decision.PROBE_FAILED:
-                result = _fail_without_form(job, folder, outcome)
         except TraceError as error:  # affects only this folder, so the study continues
             result = failed(str(error))
         yield result
@@ -458,9 +425,8 @@ def decide(
         return Decision.ALREADY_FAILED  # even if its dead ranks have left a lease
     if failure or not acquired:
         return Decision.FORM_FAILED if acquired else Decision.LOCKED
-    if job.trial.is_open or stopping.is_stop_due(job.machine.stop_margin):
-        lacks_probe = trial_id(job.trial) in outcome.probe_failures
-        return Decision.PROBE_FAILED if lacks_probe else Decision.JOB_ENDING
+    if stopping.is_stop_due(job.machine.stop_margin):
+        return Decision.JOB_ENDING
     if pilot and pilot.is_pending(job.trial):
         return Decision.LOCKED
     is_weaker = pilot and pilot.explain_omission(job.trial)
@@ -477,16 +443,6 @@ def leave_out(job: Job, folder: TrialFolder, outcome: StudyOutcome) -> TrialResu
         return failed(folder.first_failure_reason(describe_left_out(failure)))
     folder.omit(reason)
     return omitted(reason)
-
-
-def _fail_without_form(
-    job: Job, folder: TrialFolder, outcome: StudyOutcome
-) -> TrialResult:
-    """Record a probe's failure in the locked folder of a trial that needed it."""
-    trials.clear(folder, checkpoints=True)
-    job.write(folder.job)
-    reason = outcome.probe_failures[trial_id(job.trial)]
-    return failed(folder.first_failure_reason(reason))
 
 
 def _start_locked_trial(

@@ -1,6 +1,6 @@
 """The reasons why a condition has no winner, or one that cannot be relied on."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from enum import Enum, auto
 from math import inf
 from statistics import median
@@ -18,14 +18,10 @@ from dsgd_bench.analysis.metrics.run_record import (
     TrialInfo,
     undisturbed_fraction,
 )
-from dsgd_bench.analysis.probe_checks import ProbeFault
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
 from dsgd_bench.spec.own_batch import list_replaced_keys
 from dsgd_bench.spec.tuning import TOLERANCE
-
-ProbeFaults = Mapping[str, Sequence[ProbeFault]]
-"""The faults of the probes that have chosen a trial's form, by the trial's id."""
 
 
 class NoWinner(Enum):
@@ -47,7 +43,6 @@ class DoubtKind(Enum):
 
     DISTURBED = DISTURBED
     INVALID = "runs of {} fail verification"
-    FAULTY_PROBES = "faulty probes chose the form of {}"
     FAILED = "trials of {} failed"
     ABSENT = "trials of {} are missing"
     DIVERGED = "{} diverged at an untuned learning rate"
@@ -110,7 +105,6 @@ def find_doubts(
     no_winner: NoWinner | None,
     invalid: Collection[str],
     unresolved: Sequence[UnresolvedRival],
-    probe_faults: ProbeFaults,
 ) -> tuple[Doubt, ...]:
     """Return the reasons not to rely on a condition's ranking.
 
@@ -127,9 +121,6 @@ def find_doubts(
 
     names = _find_faulty_runs(configs, invalid)
     if no_winner is None:
-        for config in rivals:
-            if _may_have_faster_form(config, probe_faults, seconds):
-                names.setdefault(DoubtKind.FAULTY_PROBES, []).append(config.name)
         for rival in unresolved:
             names.setdefault(rival.reason, []).append(rival.name)
         if has_legacy([run for config in configs for run in config.group.runs]):
@@ -177,22 +168,6 @@ def _undisturbed_seconds(run: RunMetrics) -> float:
     if seconds is None or run.status == "diverged":
         return inf
     return seconds * undisturbed_fraction(run)
-
-
-def _may_have_faster_form(
-    config: ConfigSummary, faults: ProbeFaults, seconds: float
-) -> bool:
-    """Return whether sound probes might have chosen a form that beats `seconds`."""
-    fractions = [fault.time_fraction for fault in list_faults(config, faults)]
-    if not fractions:
-        return False
-    return min(fractions) == 0.0 or min(fractions) * median_seconds(config) < seconds
-
-
-def list_faults(config: ConfigSummary, faults: ProbeFaults) -> list[ProbeFault]:
-    """Return the faults of the probes that have chosen a configuration's form."""
-    runs = config.group.runs
-    return [fault for run in runs for fault in faults.get(run.trial.id, ())]
 
 
 def find_unresolved(

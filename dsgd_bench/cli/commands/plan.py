@@ -36,7 +36,7 @@ from dsgd_bench.cli.study_input import (
     warn_about_mpi_bugs,
 )
 from dsgd_bench.config import naming
-from dsgd_bench.config.cells import open_forms, problem_parts, resolve
+from dsgd_bench.config.cells import problem_parts, resolve
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -45,7 +45,6 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import list_open_keys
 from dsgd_bench.study import durations, plan
-from dsgd_bench.study.form_probes import advise_probes
 from dsgd_bench.study.gpu_memory import name_row
 from dsgd_bench.study.standard import rounds
 

@@ -28,10 +28,12 @@ class _WaitingRanks(NamedTuple):
 class RankLauncher:
     """Context manager that provides each trial with ranks, and ends the last ones.
 
-    At most one set of ranks exists at a time, so idle ones never disturb a trial.
+    At most one set of ranks exists at a time, so idle ones never disturb a trial. With
+    `keeps_ranks`, they wait after every trial, because a plan's next one is not known.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_ranks: bool = False) -> None:
+        self._keeps_ranks = keeps_ranks
         self._launch = ExitStack()
         self._waiting: _WaitingRanks | None = None
 
@@ -41,7 +43,7 @@ class RankLauncher:
     def __exit__(self, *exception: object) -> None:
         with self._launch:
             if not any(exception):
-                self._dismiss()
+                self.dismiss()
 
     def run(
         self,
@@ -61,13 +63,16 @@ class RankLauncher:
         LaunchError
             If they cannot be started.
         """
-        key = identify_series(job.trial, job.machine)
-        has_successor = key is not None and any(
-            trial != job.trial and identify_series(trial, job.machine) == key
-            for trial in open_trials
+        key = identify_series(job.trial, job.machine, is_planned=self._keeps_ranks)
+        has_successor = key is not None and (
+            self._keeps_ranks
+            or any(
+                trial != job.trial and identify_series(trial, job.machine) == key
+                for trial in open_trials
+            )
         )
         if self._waiting and self._waiting.series_key != key:
-            self._dismiss()
+            self.dismiss()
 
         with shared_folder.probe_file(folder.path) as probe, ExitStack() as cleanup:
             cleanup.push(self._launch)
@@ -120,7 +125,7 @@ class RankLauncher:
         self._launch.close()
         return None
 
-    def _dismiss(self) -> None:
+    def dismiss(self) -> None:
         """End any waiting ranks; their results are complete, however they exit."""
         waiting, self._waiting = self._waiting, None
         if waiting is not None:

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dsgd_bench.batch import job_env
-from dsgd_bench.spec.contenders import SEARCH_SEEDS
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
@@ -38,18 +37,21 @@ class Assignment(NamedTuple):
         return cls(Path(job_file), probe)
 
 
-def identify_series(trial: Trial, machine: Machine) -> Hashable | None:
+def identify_series(
+    trial: Trial, machine: Machine, *, is_planned: bool = False
+) -> Hashable | None:
     """Return the key of the trials that may share ranks; None if it needs its own.
 
-    Repeats never share them, so that their spread includes that between launches.
+    Repeats never share them, so that their spread includes that between launches. The
+    many short runs of a pilot, of probes and of a race, for which `is_planned` is true,
+    always do.
     """
     if launch.has_custom_launcher(machine) or job_env.job_variables().job:
         return None  # a site's launcher may drop the input, or hold back the output
     if trial.env:
         return None  # the settings must alternate, so that a drift favors none
-    if trial.seed in SEARCH_SEEDS and trial.compute.device == "cpu":
-        # These runs are many and short, and their times are not used.
-        return _identify_block(trial), repr(trial.problem), *sorted(trial.sources)
+    if is_planned:
+        return trial.mpi_ranks, trial.nodes, trial.compute.device, trial.cell.problem
     if trial.sources or trial.problem.kind == "torch":
         return None  # the user's code may keep state in its process
     if trial.benchmark is not None:

@@ -12,7 +12,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import networks, read_study, sweep, tuned
-from dsgd_bench.config.cells import open_forms, problem_parts
+from dsgd_bench.config.cells import candidates
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
@@ -23,11 +23,10 @@ from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
 from dsgd_bench.study import plan, process_pool, requested_gpus, search_runs
-from dsgd_bench.study.pilot.calibration import calibrate
-from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.tuning import backends, search_plan, study_file
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
+from dsgd_bench.tools.tuning.pilot_settings import write_pilot_settings
 from dsgd_bench.tools.tuning.tasks import SearchTask, search_task, search_tasks
 from dsgd_bench.tools.tuning.tuner import SearchOutcome, Tuner
 
@@ -132,11 +131,9 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
             f"{study.path}: a benchmark measures only throughput, so it has nothing to "
             "tune: run it as it is, or tune another study"
         )
-    open_forms.check_tunable(study)
-    if (tables := problem_parts.with_shared_pilot(study.tables)) is not study.tables:
-        study = read_study(structs.replace(study, tables=tables))  # one tuned target
-    study = calibrate(study, PilotSetup(setup.results, setup.machine, setup.announce))
-    study = open_forms.close(networks.with_nodes_of(study, setup.profile))
+    candidates.check_tunable(study)
+    study = write_pilot_settings(study, setup.results, setup.machine, setup.announce)
+    study = candidates.close(networks.with_nodes_of(study, setup.profile))
     try:
         options = tuned.tune_options(study.tables)
         tasks = search_tasks(study, options)  # reports invalid ranges before any run

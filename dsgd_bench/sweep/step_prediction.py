@@ -11,7 +11,7 @@ from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.trial import SlowdownSpec, Trial
 
 if TYPE_CHECKING:
-    from dsgd_bench.analysis.probe_checks import Timing
+    from dsgd_bench.analysis.probe_timing import Timing
 
 
 def predict_step(form: Trial, timing: "Timing", probed_count: int) -> float:

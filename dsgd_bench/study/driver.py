@@ -1,0 +1,326 @@
+"""The execution of a plan's batches in a results folder, wherever their trials run.
+
+The runs of the pilot, the probes and the race are kept in subfolders. Those that the
+answer shows are copied into the study's folder, which is all that a report reads.
+"""
+
+import math
+import shutil
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec import structs
+
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import StoppedError, TraceError
+from dsgd_bench.io import machine_faults, printing
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.job import Job
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import lock, results_folder
+from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.study.places import Execute
+from dsgd_bench.study.progress import format_label
+from dsgd_bench.study.ranks import stopping
+from dsgd_bench.study.reuse import disturbed_trials
+from dsgd_bench.study.reuse.disturbed_trials import has_ended
+from dsgd_bench.study.reuse.superseding import move_aside
+from dsgd_bench.study.run_reader import read_run
+from dsgd_bench.sweep import plan
+from dsgd_bench.sweep.stages import (
+    Batch,
+    FailedRunError,
+    Omitted,
+    Purpose,
+    Run,
+    Stage,
+    drive,
+)
+from dsgd_bench.trace import trials
+from dsgd_bench.trace.trials import TrialLocator
+
+Result = TypeVar("Result")
+
+Record = Callable[[Study], AbstractContextManager[object]]
+"""A function that records a study as the folder's command, while its trials run."""
+
+LOCKED_SECONDS = 1.0
+"""Time between looks at a run that another command is running."""
+
+SILENT = {Purpose.PILOT: "Pilot", Purpose.RACE: "Race"}
+"""The purposes whose batches are too small for a progress display, with their names."""
+
+
+@dataclass(frozen=True)
+class Place:
+    """The place where a plan runs.
+
+    Attributes
+    ----------
+    results : Path
+        Parent directory of the study's results folder.
+    is_in_job : bool
+        Whether the trials run on the ranks of this MPI job, which a failure ends.
+    reruns_disturbed : bool
+        Whether the disturbed runs of earlier commands are repeated.
+    announce : callable
+        Receives each line of output.
+    """
+
+    results: Path
+    machine: Machine
+    execute: Execute
+    record: Record = lambda _: nullcontext()
+    is_in_job: bool = False
+    reruns_disturbed: bool = False
+    announce: Callable[[str], None] = printing.print_stderr
+
+
+def run_sweep(
+    study: Study, place: Place, *, confirms: bool = False, max_repeats: int = 0
+) -> tuple[StudyOutcome, Study]:
+    """Drive a study's plan; return the outcome and the trials of its answer.
+
+    A trial of the answer that fails, is stopped or is locked ends the plan there.
+
+    Raises
+    ------
+    ConfigError
+        If the pilot's losses rule out a comparison.
+    FailedRunError, StoppedError
+        If an earlier run has failed or was stopped.
+    """
+    experiment = read_experiment(study, confirms=confirms, max_repeats=max_repeats)
+    driver = Driver(study, place)
+    driver.drive(plan.sweep(experiment))
+    driver.outcome.planned = driver.answer.trials
+    return driver.outcome, driver.answer
+
+
+class Driver:
+    """One command's passage through the batches of a study.
+
+    Attributes
+    ----------
+    answer, outcome : Study and StudyOutcome
+        The trials of the answer so far, including the omitted ones, and their outcome.
+    """
+
+    def __init__(self, study: Study, place: Place) -> None:
+        self._study, self._place = study, place
+        self._folder = place.results / study.name
+        self._places = TrialLocator(self._folder)
+        self.answer, self.outcome = (
+            study,
+            StudyOutcome(self._folder, 0.0, place.machine),
+        )
+        self._answered: set[str] = set()
+        self._raced: dict[str, TrialFolder] = {}
+        self._has_raced_anew = False
+        self._counts = dict.fromkeys(Purpose, 0)
+        self._given_up: list[TrialFolder] = []
+
+    def drive(self, stage: Stage[Result]) -> Result | None:
+        """Run a stage; return its result, unless a trial of the answer has none."""
+        try:
+            return drive(stage, self.obtain)
+        except FailedRunError:
+            for folder in self._given_up:  # so that the next command tries them again
+                move_aside(folder, has_ended)
+            raise
+
+    def obtain(self, batch: Batch) -> list[Run] | None:
+        """Run the trials of a batch that have not finished, and return all runs."""
+        for note in batch.notes:
+            self._place.announce(note)
+        if batch.purpose is Purpose.ANSWER:
+            return self._obtain_answer(batch)
+        # Only the runs of the answer are worth the space of their models.
+        due = [_without_models(trial) for trial in batch.trials]
+        runs = self._obtain_aside({trial_id(x): x for x in due}, batch.purpose)
+        return [runs[trial_id(trial)] for trial in due]
+
+    def _obtain_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, Run]:
+        """Run trials in the subfolder of a purpose, and return their runs by id."""
+        places = {x: TrialFolder(self._folder / purpose / x) for x in due}
+        failures = {}
+        for name, trial in due.items():
+            if purpose is Purpose.RACE and not places[name].path.exists():
+                _copy_run(self._places.of(trial), places[name])
+            if self._has_failed_for_good(places[name]):
+                failures[name] = places[name].reason
+        skipped: set[str] = set()
+        remaining = [trial for name, trial in due.items() if name not in failures]
+        while remaining:
+            outcome = self._execute_aside(remaining, purpose)
+            skipped.update(map(trial_id, outcome.skipped))
+            failures.update((trial_id(x), reason) for x, reason in outcome.failed)
+            ended = failures.keys() | {x for x in due if places[x].is_settled}
+            remaining = [trial for name, trial in due.items() if name not in ended]
+            if remaining:  # another command has locked them
+                time.sleep(LOCKED_SECONDS)
+
+        runs = {}
+        for name, trial in due.items():
+            runs[name] = _read(trial, places[name], purpose, failures.get(name))
+            if purpose is Purpose.RACE and not runs[name].failure:
+                self._raced[name] = places[name]
+                self._has_raced_anew |= name not in skipped
+            self._counts[purpose] += 1
+            if purpose in SILENT and name not in skipped:
+                number = f"{SILENT[purpose]}, run {self._counts[purpose]}"
+                text = _describe(trial, runs[name], purpose)
+                self._place.announce(f"{number}: {text}")
+        return runs
+
+    def _execute_aside(self, due: Sequence[Trial], purpose: Purpose) -> StudyOutcome:
+        study = self._study
+        runs = Study(purpose.value, study.path, tuple(due), parent=study.name)
+        if self._place.reruns_disturbed and purpose is not Purpose.PILOT:
+            disturbed_trials.set_aside(runs, self._folder)
+        outcome = self._place.execute(runs, self._folder, purpose in SILENT)
+        if outcome.stopped:
+            raise StoppedError(
+                f"the sweep was stopped because {stopping.describe_cause()}, and its "
+                f"runs are kept: {stopping.describe_remedy()}"
+            )
+        return outcome
+
+    def _has_failed_for_good(self, folder: TrialFolder) -> bool:
+        """Return whether a run has ended two MPI jobs, so that this one skips it."""
+        has_crashed = folder.has_failed and not folder.was_interrupted
+        if not (self._place.is_in_job and has_crashed and not folder.is_settled):
+            return False
+        if any(earlier.has_failed for earlier in trials.list_superseded(folder)):
+            self._given_up.append(folder)
+            return True
+        move_aside(folder, has_ended)
+        return False
+
+    def _obtain_answer(self, batch: Batch) -> list[Run] | None:
+        omitted = [each.trial for each in batch.omitted]
+        self.answer = structs.replace(self._study, trials=(*batch.trials, *omitted))
+        due = []
+        with self._place.record(self.answer):
+            for each in batch.omitted:
+                self._store_omission(each)
+            for trial in batch.trials:
+                name = trial_id(trial)
+                if name not in self._answered and not self._take_from_race(trial):
+                    due.append(trial)
+                self._answered.add(name)
+            if due:
+                self._execute_answer(due)
+        outcome = self.outcome
+        if outcome.failed or outcome.stopped or outcome.locked:
+            return None
+        if batch.is_last:
+            return []
+        return [read_run(x, self._places.of(x), Purpose.ANSWER) for x in batch.trials]
+
+    def _execute_answer(self, due: Sequence[Trial]) -> None:
+        for trial in due:
+            if trial.cell.role:  # it may have lost to a form that this study lacks
+                self._places.of(trial).omitted.unlink(missing_ok=True)
+        study = structs.replace(self._study, trials=tuple(due))
+        if self._place.reruns_disturbed:
+            disturbed_trials.set_aside(study, self._place.results)
+        earlier, later = (
+            self.outcome,
+            self._place.execute(study, self._place.results, False),
+        )
+        self.outcome = replace(
+            later,
+            finished=earlier.finished + later.finished,
+            skipped=earlier.skipped + later.skipped,
+            confirmations=earlier.confirmations + later.confirmations,
+        )
+
+    def _take_from_race(self, trial: Trial) -> bool:
+        """Give a trial of the answer its run in the race, if it has one."""
+        source, target = self._raced.get(trial_id(trial)), self._places.of(trial)
+        if source is None or trial.measure.save_models:
+            return False
+
+        def is_other_run(folder: TrialFolder) -> bool:
+            own, other = source.trace.stat(), folder.trace
+            return not other.exists() or own.st_mtime_ns != other.stat().st_mtime_ns
+
+        if target.path.exists() and is_other_run(target):
+            move_aside(target, is_other_run)
+        if not target.ready.exists():
+            _copy_run(source, target)
+        if self._has_raced_anew:
+            self.outcome.finished += 1
+        else:
+            self.outcome.skipped.append(trial)
+        return True
+
+    def _store_omission(self, omitted: Omitted) -> None:
+        """Store why a row does not train, unless it has finished or is locked."""
+        folder = self._places.of(omitted.trial)
+        if folder.omission == omitted.reason:
+            return
+        with lock.lock_folder(folder.path) as is_locked:
+            if is_locked and not folder.ready.exists():
+                trials.clear(folder, checkpoints=True)
+                Job(self._study.name, omitted.trial, self._place.machine).write(
+                    folder.job
+                )
+                folder.omit(omitted.reason)
+
+
+def _without_models(trial: Trial) -> Trial:
+    return structs.replace(
+        trial, measure=structs.replace(trial.measure, save_models=False)
+    )
+
+
+def _read(
+    trial: Trial, folder: TrialFolder, purpose: Purpose, failure: str | None
+) -> Run:
+    """Return a run or its failure; a fault of the machine raises `FailedRunError`."""
+    if failure is None:
+        try:
+            return read_run(trial, folder, purpose)
+        except TraceError as error:
+            move_aside(folder, has_ended)
+            raise FailedRunError(str(error)) from None
+    lacked_memory = machine_faults.lacked_memory(failure)
+    is_passing = machine_faults.find_fault(failure) and not lacked_memory
+    failure = f"the run in {purpose}/{folder.name} failed: {failure}"
+    if is_passing or not folder.has_failed:  # not even its error could be written
+        raise FailedRunError(failure)
+    return Run(failure=failure, lacked_memory=lacked_memory)
+
+
+def _copy_run(source: TrialFolder, target: TrialFolder) -> None:
+    """Copy a run if it has finished; the copy is finished only once it is whole."""
+    if not source.ready.exists():
+        return
+    try:
+        with lock.lock_folder(target.path) as is_locked:
+            paths = [
+                x for x in source.path.iterdir() if x.is_file() and x != source.lease
+            ]
+            for path in sorted(paths, key=source.ready.__eq__) if is_locked else ():
+                shutil.copy2(path, target.path)
+    except OSError as error:
+        raise results_folder.unwritable_error(target.path, error) from None
+
+
+def _describe(trial: Trial, run: Run, purpose: Purpose) -> str:
+    rate = f"lr {trial.optimizer.lr:.3g}"
+    if run.failure:
+        return f"{format_label(trial)}: failed"
+    if purpose is Purpose.PILOT:
+        samples, loss = run.curve[-1]
+        return f"all-reduce, {rate}: loss {loss:.4g} after {samples:,.0f} samples"
+    result = f"{run.seconds:.3g} s" if run.seconds < math.inf else "missed the target"
+    return f"{format_label(trial)}, {rate}: {result}"

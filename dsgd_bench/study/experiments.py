@@ -1,0 +1,322 @@
+"""The reading of a study as the `Experiment` that a plan takes."""
+
+import inspect
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
+from dsgd_bench.config import networks, problem_rule, sweep, tuned
+from dsgd_bench.config.cells import forms, problem_parts, protocols, resolve
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
+from dsgd_bench.problems.base import extras_of
+from dsgd_bench.problems.datafiles.settings import is_regression
+from dsgd_bench.spec import communication, own_batch
+from dsgd_bench.spec.cell import CellSpec
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    BudgetSpec,
+    ComputeSpec,
+    MeasureSpec,
+    OptimizerSpec,
+    ShardsSpec,
+    Study,
+    Trial,
+)
+from dsgd_bench.study import plan, requested_gpus
+from dsgd_bench.sweep.experiment import (
+    ROW_KEYS,
+    Experiment,
+    Reference,
+    identify_optimizer,
+)
+from dsgd_bench.sweep.forms import group_by
+
+SAMPLE = 2048
+"""The evaluated samples. With fewer, runs on a plateau miss the target by chance."""
+
+SNAPSHOTS = 25
+"""The intervals of a pilot's loss curves."""
+
+SGD_RATE, SGD_MOMENTUM, OTHER_RATE = 2**-6, 0.88, 1e-3
+"""A pilot's first settings; the momentum is that of the shipped searches."""
+
+NOMINAL_SECONDS = 0.001
+"""Simulated time of a pilot's gradient, which has no effect on the losses."""
+
+
+def is_workload(study: Study) -> bool:
+    """Return whether a study's model is PyTorch's, or needs a GPU."""
+    return any(
+        trial.problem.kind == "torch" or requested_gpus.needs_gpu(trial)
+        for trial in study.trials
+    )
+
+
+def read_experiment(
+    study: Study, *, confirms: bool = False, max_repeats: int = 0
+) -> Experiment:
+    """Return the experiment of a study that is prepared for its place.
+
+    A study without tables, such as a job's snapshot, has no candidates.
+
+    Raises
+    ------
+    ConfigError
+        If an option does not apply, or a snapshot has trials without final settings.
+    """
+    if confirms and any(trial.benchmark for trial in study.trials):
+        raise ConfigError(
+            "--confirm does not apply to a benchmark, which checks its advice by "
+            "itself: remove the option"
+        )
+    if any(trial.is_open for trial in study.trials):
+        raise ConfigError(
+            "an earlier release has left the forms of this job's trials to its probes: "
+            "submit the study again"
+        )
+    row_keys: tuple[str, ...] = ROW_KEYS
+    for name, replaced in own_batch.REPLACED_KEYS.items():
+        if any(name in trial.algorithm.settings for trial in study.trials):
+            row_keys += replaced
+    if not (study.tables and any(trial.cell.role for trial in study.trials)):
+        return Experiment(
+            study.trials, row_keys=row_keys, confirms=confirms, max_repeats=max_repeats
+        )
+    options = forms.read_options(study.tables)
+    contenders = options.contenders if options else None
+    target_steps = _choose_target_steps(study)
+    references: list[Reference] = []
+    for part in problem_parts.split_study(study):
+        if (
+            part.trials
+            and resolve.read_sources(part.tables, part.path.parent).has_pilot
+        ):
+            references += _list_references(part, target_steps)
+    is_raced = bool(references) and contenders is not False
+
+    candidates = [x for x in study.trials if x.cell.role and not x.repeat]
+    experiment = Experiment(
+        fixed=tuple(trial for trial in study.trials if not trial.cell.role),
+        candidates=tuple(candidates),
+        repeats=1 + max(trial.repeat for trial in study.trials),
+        selection="race" if is_raced else "contenders" if contenders else "rows",
+        races_all_sizes=is_workload(study),
+        references=tuple(references),
+        target_steps=target_steps,
+        keeps_schedule=_writes_schedule(study),
+        keeps_momentum=_writes_momentum(study),
+        always=frozenset(options.always if options else ()),
+        confirms=confirms and not references,
+        max_repeats=0 if is_raced else max_repeats,
+        row_keys=row_keys,
+    )
+    if is_raced:
+        conditions = group_by(candidates, experiment.identify_condition)
+        raced = [x for members in conditions for x in _with_plain_ddp(members)]
+        experiment = replace(experiment, candidates=tuple(raced))
+    return experiment
+
+
+def _choose_target_steps(study: Study) -> int:
+    """Return the written steps, those for a workload on many ranks, or else 0."""
+    if written := tuned.tune_options(study.tables).target_steps:
+        return written
+    is_large = any(
+        trial.problem.kind == "torch" and trial.mpi_ranks > resolve.MAX_EARLY_RANKS
+        for trial in study.trials
+    )
+    keys = resolve.TARGET, resolve.BUDGET
+    is_open = all(resolve.is_open(study.tables, key) for key in keys)
+    return resolve.LATE_TARGET_STEPS if is_large and is_open else 0
+
+
+def _writes_schedule(study: Study) -> bool:
+    """Return whether a study has a schedule other than that of the shipped sweep."""
+    unwritten = None, protocols.SHIPPED.optimizer["schedule"]
+    tables = sweep.alternatives(study.tables.get("optimizer", {}))
+    tables = [*tables]
+    for algorithm in sweep.alternatives(study.tables["algorithm"]):
+        tables.append(algorithm.get("optimizer", {}))
+    return any(table.get("schedule") not in unwritten for table in tables)
+
+
+def _writes_momentum(study: Study) -> bool:
+    tables = sweep.alternatives(study.tables.get("optimizer", {}))
+    return any({"momentum", "nesterov"} & table.keys() for table in tables)
+
+
+def _list_references(study: Study, target_steps: int) -> list[Reference]:
+    """Return the references of one problem."""
+    baselines = [x for x in study.trials if ALGORITHMS[x.algorithm.kind].is_all_reduce]
+    # The smallest size has the fewest samples of a written budget, and the lowest of
+    # several written rates is the most stable one.
+    examples = sorted(
+        baselines or study.trials,
+        key=lambda x: (x.mpi_ranks, x.step_rank_batches, x.optimizer.lr, trial_id(x)),
+    )
+    references = []
+    for example, *_ in group_by(examples, lambda x: identify_optimizer(x.optimizer)):
+        trial = _build_reference(example, study, target_steps)
+        workload = _read_parameters(trial.problem.settings.get("workload"))
+        reference = Reference(trial, has_seeded_data="seed" in workload)
+        if trial.problem.settings.get("file"):
+            task = (
+                f". The task is {plan.estimate_cost(trial).task}; problem.label names "
+                "another column, and problem.drop leaves columns out"
+            )
+            reference = reference._replace(guess_loss=_guess_loss(trial), task=task)
+        references.append(reference)
+    return references
+
+
+def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
+    """Return all-reduce with the global batch of ``study.reference_ranks``.
+
+    Its steps depend on nothing else, so one rank accumulates all batches unless further
+    ranks would compute them sooner.
+    """
+    size = int(np.max(study.tables["study"]["reference_ranks"]))
+    is_formed = own_batch.ACCUMULATION in example.algorithm.settings
+    batches = size * (1 if is_formed else example.compute.accumulation)
+    ranks, own = 1, example.compute
+    if own.mode == "measured" and not example.network:
+        most = min(size, max(trial.mpi_ranks for trial in study.trials))
+        ranks = max(count for count in range(1, most + 1) if size % count == 0)
+    compute = ComputeSpec(
+        device=own.device,
+        precision=own.precision,
+        loaders=own.loaders,
+        accumulation=batches // ranks,
+    )
+    if example.network:
+        compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
+    settings = {communication.KEY: "bfloat16"} if ranks > 1 else {}
+    problem = structs.replace(
+        example.problem, batch=example.rank_batch, shards=ShardsSpec()
+    )
+
+    steps = target_steps or resolve.TARGET_STEPS
+    steps = math.ceil(steps * resolve.BUDGET_STEPS / resolve.TARGET_STEPS)
+    budget = BudgetSpec(samples=steps * batches * problem.batch)
+    if example.origins["budget"] == "written":
+        budget = _convert_to_samples(example) or budget
+    trial = Trial(
+        ranks=ranks,
+        seed=example.seed - example.repeat,
+        algorithm=_build_algorithm(BASELINE, settings),
+        optimizer=_choose_first_optimizer(example, study),
+        problem=problem,
+        compute=compute,
+        budget=budget,
+        measure=_choose_measure(example.measure, study),
+        inputs=tuple(
+            x for x in example.inputs if x.section not in ("algorithm", "compute")
+        ),
+        aliases=example.aliases,
+        origins=example.origins | {"run": "pilot"},
+        cell=CellSpec(problem=example.cell.problem),
+    )
+    if example.network:
+        trial = structs.replace(trial, network=networks.network_for(trial, None, 1))
+    trial = problem_rule.with_current(trial)
+    return structs.replace(trial, sources=loader.sources_used_by(trial.flat().values()))
+
+
+def _convert_to_samples(trial: Trial) -> BudgetSpec | None:
+    """Return a budget that holds on any ranks; None if it limits only the seconds."""
+    budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
+    by_steps = (budget.steps or 0) * trial.ranks * trial.step_batch
+    samples = min(filter(None, [budget.samples, by_steps]), default=None)
+    if samples or budget.epochs:
+        return BudgetSpec(samples=samples, epochs=budget.epochs)
+    return None
+
+
+def _choose_first_optimizer(example: Trial, study: Study) -> OptimizerSpec:
+    optimizer = example.optimizer
+    if example.origins["rate"] == "written":
+        return optimizer
+    lr = SGD_RATE if optimizer.kind == "sgd" else OTHER_RATE
+    parameter = _read_parameters(optimizer.kind).get("lr")
+    if parameter and isinstance(parameter.default, float) and parameter.default > 0:
+        lr = parameter.default  # the user's function knows the model
+    optimizer = structs.replace(optimizer, lr=lr, reference_batch=0)
+    if optimizer.kind == "sgd" and not _writes_momentum(study):
+        return structs.replace(optimizer, momentum=SGD_MOMENTUM, nesterov=True)
+    return optimizer
+
+
+def _choose_measure(measure: MeasureSpec, study: Study) -> MeasureSpec:
+    is_open = resolve.is_open(study.tables, resolve.SAMPLE)
+    return structs.replace(
+        measure,
+        sample=SAMPLE if is_open else measure.sample,
+        shared_sample=True,
+        snapshots=SNAPSHOTS,
+        stop_at_target=False,
+        save_models=False,
+    )
+
+
+def _read_parameters(name: str | None) -> dict[str, inspect.Parameter]:
+    """Return those of a user's function or class; none for any other name."""
+    if not (name and loader.is_pinned(name)):
+        return {}
+    return dict(inspect.signature(loader.load(name)).parameters)
+
+
+def _guess_loss(trial: Trial) -> float:
+    """Return the loss of predicting a data file's label without any input."""
+    problem = plan.build_problem(trial)
+    preprocessing = extras_of(problem).preprocessing
+    if is_regression(preprocessing):
+        is_standardized = preprocessing["target_scale"] != 1
+        return 1.0 if is_standardized else math.inf
+    if not preprocessing or problem.labels is None:
+        return math.inf
+    _, counts = np.unique(problem.labels, return_counts=True)
+    shares = counts / counts.sum()
+    return float(-shares @ np.log(shares))
+
+
+def _build_algorithm(kind: str, changes: dict[str, object]) -> AlgorithmSpec:
+    algorithm = ALGORITHMS[kind]
+    settings = {key: default for key, (_, default) in algorithm.settings.items()}
+    return AlgorithmSpec(kind, settings | changes, algorithm.rule)
+
+
+def _with_plain_ddp(condition: Sequence[Trial]) -> list[Trial]:
+    """Add overlapped all-reduce in float32 at the user's batch, if there are rivals."""
+    baselines, has_rival = [], False
+    for trial in condition:
+        algorithm = ALGORITHMS[trial.algorithm.kind]
+        has_rival |= not (algorithm.is_all_reduce or algorithm.control)
+        is_flat = not trial.cell.is_per_node
+        if is_flat and trial.algorithm.kind in (BASELINE, OVERLAPPED_BASELINE):
+            baselines.append(trial)
+    if not (baselines and has_rival):
+        return list(condition)
+    first = min(
+        baselines,
+        key=lambda x: (
+            x.compute.accumulation,
+            x.algorithm.kind != OVERLAPPED_BASELINE,
+            x.optimizer.lr,
+            trial_id(x),
+        ),
+    )
+    algorithm = forms.without_sixteen_bits(first.algorithm)
+    if algorithm.kind == BASELINE:
+        own = {
+            k: x for k, x in algorithm.settings.items() if k in own_batch.REPLACED_KEYS
+        }
+        algorithm = _build_algorithm(OVERLAPPED_BASELINE, own)
+    cell = structs.replace(first.cell, is_plain_ddp=True)
+    plain = structs.replace(first, algorithm=algorithm, cell=cell)
+    return [plain, *(x for x in condition if trial_id(x) != trial_id(plain))]

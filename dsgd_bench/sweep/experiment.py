@@ -1,0 +1,121 @@
+"""The input of a plan: the trials of a study, and what it leaves to be chosen."""
+
+import math
+from collections.abc import Hashable
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from msgspec import structs
+
+from dsgd_bench.spec.trial import OptimizerSpec, Trial
+
+ROW_KEYS = (
+    *("algorithm.", "optimizer.", "budget."),
+    *("compute.accumulation", "ranks_per_worker", "seed", "repeat"),
+)
+"""Prefixes of the settings in which the rows of one condition differ."""
+
+
+class Reference(NamedTuple):
+    """The trial of a pilot, and what only the problem can tell about it.
+
+    Attributes
+    ----------
+    trial : Trial
+        All-reduce with the global batch of ``study.reference_ranks``.
+    has_seeded_data : bool
+        Whether the seed may determine the data.
+    guess_loss : float
+        The loss of predicting a table's label without any input.
+    task : str
+        A sentence that names the table's label, for the end of a message.
+    """
+
+    trial: Trial
+    has_seeded_data: bool = False
+    guess_loss: float = math.inf
+    task: str = ""
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """A study as `study.experiments` reads it for a plan.
+
+    Attributes
+    ----------
+    fixed : tuple of Trial
+        The trials that train whatever the probes show.
+    candidates : tuple of Trial
+        The forms among which the plan chooses, on the first of `repeats` seeds.
+    selection : str
+        Whether the best form of all ``rows`` trains, only those of the ``contenders``,
+        or the candidates ``race``.
+    races_all_sizes : bool
+        False if only the largest size races, and the others take its learning rates.
+    references : tuple of Reference
+        One for each problem and optimizer that has no shipped searches.
+    target_steps : int
+        The steps of a reference to the target; 0 for the default.
+    keeps_schedule, keeps_momentum : bool
+        Whether the study has written these.
+    always : frozenset of str
+        The algorithms that are never omitted.
+    confirms : bool
+        Whether the largest size races after its table has trained.
+    max_repeats : int
+        The most repeats of ``--until-significant``; 0 adds none.
+    row_keys : tuple of str
+        The `ROW_KEYS`, and those that some algorithm replaces with its own batch.
+    only_size : int
+        The number of ranks whose trials are wanted, as in one job; 0 for all.
+    """
+
+    fixed: tuple[Trial, ...] = ()
+    candidates: tuple[Trial, ...] = ()
+    repeats: int = 1
+    selection: Literal["rows", "contenders", "race"] = "rows"
+    races_all_sizes: bool = True
+    references: tuple[Reference, ...] = ()
+    target_steps: int = 0
+    keeps_schedule: bool = False
+    keeps_momentum: bool = False
+    always: frozenset[str] = frozenset()
+    confirms: bool = False
+    max_repeats: int = 0
+    row_keys: tuple[str, ...] = ROW_KEYS
+    only_size: int = 0
+
+    @property
+    def largest_size(self) -> int:
+        """The most ranks of a trial."""
+        return max(trial.mpi_ranks for trial in (*self.fixed, *self.candidates))
+
+    def identify_condition(self, trial: Trial) -> Hashable:
+        """Return a key that all rows of one size and condition share."""
+        settings = trial.flat()
+        kept = [key for key in sorted(settings) if not key.startswith(self.row_keys)]
+        return trial.nodes, repr([(key, settings[key]) for key in kept])
+
+    def find_reference(self, trial: Trial) -> int | None:
+        """Return the index of the reference of a trial's problem and optimizer."""
+        found, optimizer = None, identify_optimizer(trial.optimizer)
+        for index, (reference, *_) in enumerate(self.references):
+            is_alike = identify_optimizer(reference.optimizer) == optimizer
+            if reference.cell.problem == trial.cell.problem and (
+                is_alike or found is None
+            ):
+                found = index
+        return found
+
+
+def identify_optimizer(optimizer: OptimizerSpec) -> str:
+    """Return a key of the settings that a pilot does not choose."""
+    neutral = structs.replace(
+        optimizer,
+        lr=1.0,
+        momentum=0.0,
+        nesterov=False,
+        reference_batch=0,
+        scaling="auto",
+    )
+    return repr(neutral)

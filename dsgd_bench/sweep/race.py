@@ -1,0 +1,329 @@
+"""The race, which tunes both sides of a condition while it compares them.
+
+An *arm* is a form with a learning rate. Each side has a *leader*, whose *challengers*
+are its neighbors: the next rates, the next accumulations, and the other algorithms that
+are predicted to be close. A round gives both leaders a new seed. A challenger runs the
+same seeds until it is clearly no faster, and takes the lead if it is faster on all.
+
+Every run counts, because new seeds could not repair a poor rate. The luck of a selected
+leader about cancels the loss from imperfect tuning. The race ends on the width of its
+interval, and never on its position, so that it needs no correction for repeated looks.
+"""
+
+import math
+import statistics
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec import structs
+
+from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
+from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE
+from dsgd_bench.spec.cell import MISS_FACTOR
+from dsgd_bench.spec.trial import BudgetSpec, Trial
+from dsgd_bench.sweep.forms import Form, list_best_of_families, sort_by_time
+from dsgd_bench.sweep.priors import count_workers
+from dsgd_bench.sweep.stages import (
+    Batch,
+    FailedRunError,
+    Omitted,
+    Purpose,
+    Run,
+    Stage,
+    together,
+)
+
+RATE_RATIO, MAX_LEVEL = math.sqrt(2), 8
+"""The ratio of neighboring rates, and the most such steps from a form's first rate."""
+
+MIN_GAIN = 0.05
+"""The least gain in the logarithm of the time that is worth finding."""
+
+SPREADS = 1.5
+"""The standard deviations by which a challenger may trail, and a budget may exceed the
+leader's time."""
+
+MIN_BUDGET, FIRST_BUDGET = 1.2, 1.5
+"""The least budget over the leader's time, and the first one over its prediction."""
+
+ASSUMED_SPREAD = 0.15
+"""The standard deviation of the logarithm of a time, until two runs can show it."""
+
+MIN_SEEDS, PRECISION, MAX_TRAININGS = 4, 1.2, 100
+"""After these seeds, a race ends once its interval spans at most this factor each way,
+or once a further round would exceed the samples of so many trainings."""
+
+
+class Arm(NamedTuple):
+    """A form, with its first rate times `RATE_RATIO` to the power `level`."""
+
+    form: Form
+    level: int = 0
+
+
+class Attempt(NamedTuple):
+    """The run of an arm on one seed.
+
+    Attributes
+    ----------
+    seconds : float
+        The time to target, or for a miss about `MISS_FACTOR` times the `limit`.
+    limit : float
+        The seconds that its budget allowed.
+    can_extend : bool
+        Whether it has missed the target, and may get a larger budget.
+    """
+
+    trial: Trial
+    seconds: float
+    limit: float
+    is_miss: bool
+    can_extend: bool
+
+
+@dataclass
+class Side:
+    """The forms that compete for one lead; there is no `leader` once all have crashed.
+
+    A leader that `is_fixed` has no challengers.
+    """
+
+    forms: list[Form]
+    leader: Arm | None = None
+    is_fixed: bool = False
+
+    def __post_init__(self) -> None:
+        if self.forms and self.leader is None:
+            self.leader = Arm(sort_by_time(self.forms)[0])
+
+
+@dataclass
+class Race:
+    """The runs of one condition.
+
+    Attributes
+    ----------
+    training : float
+        The samples of one training, in which the `cost` is limited.
+    cost : float
+        The samples so far, including those of the pilot.
+    pilot_samples : sequence of float
+        The pilot's samples to the target on each seed, which show their spread.
+    """
+
+    training: float
+    cost: float = 0.0
+    pilot_samples: Sequence[float] = ()
+    attempts: dict[Arm, list[Attempt]] = field(
+        default_factory=lambda: defaultdict(list)
+    )
+    crashed: list[Omitted] = field(default_factory=list)
+    _paces: dict[Form, float] = field(default_factory=dict)
+    _leaders: Sequence[Arm] = ()
+    _spread: float = ASSUMED_SPREAD
+
+    def compare(self, all_reduce: Side, rivals: Side, min_seeds: int) -> Stage[None]:
+        """Add rounds until the speedup is precise enough, or too costly to refine.
+
+        Raises
+        ------
+        FailedRunError
+            If a run has failed, unless its row is a rival that has never finished one.
+        """
+        count = 0
+        while True:
+            count += 1
+            yield from self.add_round([all_reduce, rivals], count)
+            if all_reduce.leader is None or rivals.leader is None:
+                return
+            pairs = self.attempts[all_reduce.leader], self.attempts[rivals.leader]
+            ratios = [own.seconds / other.seconds for own, other in zip(*pairs)]  # noqa: B905
+            is_precise = estimate_speedup(ratios).factor <= PRECISION
+            if count >= max(min_seeds, MIN_SEEDS) and (is_precise or self._is_spent()):
+                return
+
+    def add_round(self, sides: Sequence[Side], count: int) -> Stage[None]:
+        """Give each side's leader `count` seeds, and let it defend its place."""
+        self._spread = self._measure_spread()
+        yield from together(self._settle(side, count) for side in sides)
+        self._leaders = [side.leader for side in sides if side.leader]
+
+    def _settle(self, side: Side, count: int) -> Stage[None]:
+        # Small differences between misses could otherwise lead in a circle.
+        earlier: set[Arm] = set()
+        while leader := side.leader:
+            attempts = self.attempts[leader]
+            if len(attempts) < count:
+                yield from self.attempt(
+                    side, leader, len(attempts), self._budget(leader)
+                )
+                continue
+            neighbors = [] if side.is_fixed else self._list_neighbors(side, leader)
+            complete = [x for x in neighbors if len(self.attempts[x]) >= count]
+            lags = {
+                x: self.measure_lag(x, leader) for x in complete if x not in earlier
+            }
+            if lags and min(lags.values()) < 0:
+                earlier.add(leader)
+                side.leader = min(lags, key=lags.__getitem__)
+            elif arm := next((x for x in neighbors if self._is_open(x, leader)), None):
+                number = len(self.attempts[arm])
+                rival = attempts[number]
+                limit = rival.limit if rival.is_miss else self._margin * rival.seconds
+                yield from self.attempt(side, arm, number, limit)
+            elif misses := [n for n, each in enumerate(attempts) if each.can_extend]:
+                limit = 2 * attempts[misses[0]].limit
+                yield from self.attempt(side, leader, misses[0], limit)
+                earlier.clear()
+            else:
+                return
+
+    @property
+    def _margin(self) -> float:
+        return max(MIN_BUDGET, math.exp(SPREADS * self._spread))
+
+    def _budget(self, leader: Arm) -> float:
+        """Return the seconds for a leader's next seed."""
+        if self.attempts[leader]:
+            return self._margin * self.find_mean_seconds(leader)
+        return FIRST_BUDGET * leader.form.seconds
+
+    def find_mean_seconds(self, arm: Arm) -> float:
+        """Return the geometric mean of an arm's times."""
+        return statistics.geometric_mean(x.seconds for x in self.attempts[arm])
+
+    def _list_neighbors(self, side: Side, leader: Arm) -> list[Arm]:
+        form, level = leader
+        arms = []
+        if form.has_open_rate:
+            arms = [Arm(form, x) for x in (level - 1, level + 1) if abs(x) <= MAX_LEVEL]
+        others = []
+        for other in list_best_of_families(side.forms):
+            is_close = other.seconds <= CLOSE_FACTOR * form.seconds < math.inf
+            if other.family != form.family and (is_close or other.is_required):
+                others.append(other)
+        family = [other for other in side.forms if other.family == form.family]
+        family.sort(key=lambda other: other.accumulation)
+        index = family.index(form)
+        for other in family[max(0, index - 1) : index] + family[index + 1 : index + 2]:
+            # A larger batch needs no fewer samples, and a smaller one no fewer steps.
+            least = other.pace * min(1, other.accumulation / form.accumulation)
+            # An error of the probes must not make all-reduce a straw man.
+            protects = form.is_all_reduce and other.accumulation > form.accumulation
+            if protects or least * math.exp(MIN_GAIN) < form.pace:
+                others.append(other)
+        # A rate that is too high or too low for the leader is likely so for the others.
+        return arms + [Arm(x, level if x.has_open_rate else 0) for x in others]
+
+    def measure_lag(self, arm: Arm, leader: Arm) -> float:
+        """Return the mean logarithm of an arm's times over the leader's."""
+        lags = []
+        for own, other in zip(self.attempts[arm], self.attempts[leader]):  # noqa: B905
+            lag = math.log(own.seconds / other.seconds)
+            if own.is_miss and not other.is_miss:  # its budget may have been shorter
+                lag = max(lag, math.log(MISS_FACTOR))
+            lags.append(lag)
+        return statistics.fmean(lags)
+
+    def _is_open(self, arm: Arm, leader: Arm) -> bool:
+        """Return whether a challenger lacks a leader's seed, and could gain."""
+        count, most = len(self.attempts[arm]), len(self.attempts[leader])
+        if count >= most or (most > 1 and self._is_spent()):
+            return False
+        if count == 0:
+            return True
+        doubt = SPREADS * self._spread / math.sqrt(count)
+        return self.measure_lag(arm, leader) < doubt - MIN_GAIN
+
+    def _measure_spread(self) -> float:
+        """Return the pooled deviation between the pilot's and the leaders' seeds."""
+        groups = [self.pilot_samples]
+        groups += [[x.seconds for x in self.attempts[arm]] for arm in self._leaders]
+        squares, degrees = 0.0, 0
+        for group in groups:
+            if len(group) > 1:
+                squares += (len(group) - 1) * statistics.variance(map(math.log, group))
+                degrees += len(group) - 1
+        return math.sqrt(squares / degrees) if degrees else ASSUMED_SPREAD
+
+    def _is_spent(self) -> bool:
+        """Return whether another seed of the leaders would exceed `MAX_TRAININGS`."""
+        due = 0.0
+        for arm in self._leaders:
+            due += FIRST_BUDGET * self.find_mean_seconds(arm) / self._paces[arm.form]
+        return self.cost + due > MAX_TRAININGS * self.training
+
+    def attempt(self, side: Side, arm: Arm, number: int, limit: float) -> Stage[None]:
+        """Run an arm on the seed with an index, for about `limit` seconds."""
+        trial = self.build_trial(arm, number, limit)
+        (run,) = yield Batch(Purpose.RACE, [trial])
+        if not run.failure:
+            self.record(arm, number, trial, run)
+            return
+        row = arm.form.trial.cell.row or arm.form.family
+        forms = [x for x in side.forms if (x.trial.cell.row or x.family) == row]
+        has_finished = any(x.form in forms and self.attempts[x] for x in self.attempts)
+        if arm.form.is_all_reduce or has_finished:
+            raise FailedRunError(run.failure)
+        self.crashed.append(arm.form.omit(run.failure, FAILURE_CAUSE))
+        side.forms = [form for form in side.forms if form not in forms]
+        if arm == side.leader:
+            side.leader = Side(side.forms).leader
+
+    def build_trial(self, arm: Arm, number: int, limit: float) -> Trial:
+        """Return an arm's trial on a seed; only a budget from the pilot is replaced."""
+        form, trial = arm.form, arm.form.trial
+        optimizer, budget, origins = trial.optimizer, trial.budget, dict(trial.origins)
+        if form.has_open_rate:
+            optimizer, origins["rate"] = move_rate(trial, arm.level).optimizer, "race"
+        if origins.get("budget") == "pilot":
+            samples = min(limit / self._paces.get(form, form.pace), form.max_samples)
+            step = count_workers(trial) * trial.step_batch
+            budget = BudgetSpec(samples=step * math.ceil(samples / step))
+            origins["budget"] = "race"
+        return structs.replace(
+            trial,
+            seed=trial.seed + number,
+            repeat=number,
+            optimizer=optimizer,
+            budget=budget,
+            origins=origins,
+        )
+
+    def record(self, arm: Arm, number: int, trial: Trial, run: Run) -> None:
+        """Add a finished run, in place of an earlier one on the same seed."""
+        form, has_own_budget = arm.form, trial.origins.get("budget") == "race"
+        is_miss = not 0 < run.seconds < math.inf
+        samples = run.trained_samples
+        if has_own_budget:
+            samples = trial.budget.samples or samples
+        elif is_miss and form.samples < math.inf:  # a diverged run may end early
+            samples = max(samples, form.samples)
+        self.cost += samples
+        if not is_miss:  # this pace includes a rival's final all-reduce
+            self._paces[form] = run.seconds / run.samples
+        pace = self._paces.setdefault(form, run.pace or form.pace)
+
+        seconds, limit = run.seconds, samples * pace
+        if is_miss:
+            seconds = MISS_FACTOR * limit * (1 + _rank_miss(arm, run) / 100)
+        can_extend = is_miss and has_own_budget and samples < form.max_samples
+        attempt = Attempt(trial, seconds, limit, is_miss, can_extend)
+        self.attempts[arm][number : number + 1] = [attempt]
+
+
+def move_rate(trial: Trial, level: int) -> Trial:
+    """Return a trial with its rate times `RATE_RATIO` to a power."""
+    lr = float(f"{trial.optimizer.lr * RATE_RATIO**level:.3g}")
+    return structs.replace(trial, optimizer=structs.replace(trial.optimizer, lr=lr))
+
+
+def _rank_miss(arm: Arm, run: Run) -> float:
+    """Return about 1; less for a lower loss or, after a divergence, a lower rate."""
+    initial, final = run.curve[0][1], run.curve[-1][1]
+    if final <= initial:
+        return max(0.0, 1 - (initial - final) / (abs(initial) or 1))
+    return 1.1 + arm.level / 100
