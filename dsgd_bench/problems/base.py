@@ -272,6 +272,8 @@ class ProblemExtras:
         Whether gradients and losses can be computed; otherwise only sizes are known.
     needs_full_batches : bool
         Whether a workload fails on other batch sizes than the user's, such as odd ones.
+    sample_seed : int
+        Seed of the evaluated subsample; see `registry.make_for`.
     """
 
     fused = captures_graphs = False
@@ -283,6 +285,7 @@ class ProblemExtras:
     can_stack_seeds = False
     can_run = True
     needs_full_batches = False
+    sample_seed = 0
 
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""

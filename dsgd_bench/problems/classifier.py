@@ -124,7 +124,7 @@ class Classifier(ProblemExtras):
         self.labels: NDArray[np.int64] | None = data.sharding_classes()
         self.preprocessing = data.preprocessing
         self.optimum: float | None = None
-        self._seed = setup.seed
+        self._seed = self.sample_seed = setup.seed
         self._regularization = setup.regularization
         # Weights are drawn on the host.
         self._template_network = self._build_batch(1, HOST).network
@@ -271,8 +271,11 @@ class Classifier(ProblemExtras):
         return self._summarize(models, losses, sums)
 
     @np.errstate(over="ignore", invalid="ignore")
-    def evaluate_shared(self, x: Array, sample: int, team: Team) -> Evaluation:
+    def evaluate_shared(
+        self, x: Array, sample: int, team: Team, validation_sample: int = 0
+    ) -> Evaluation:
         """Evaluate a model together with other ranks; see `SharedEvaluation`."""
+        del validation_sample  # the held-out set is never sampled
         if team is ALONE:
             return self.evaluate([x], sample)[0]
         if _batch_norms(self._template_network):
@@ -291,7 +294,7 @@ class Classifier(ProblemExtras):
     def _subsample(self, sample: int) -> Selection:
         """Return the training samples on which losses are estimated."""
         total = len(self._data.inputs)
-        indices = draw_subsample(total, sample, self._seed)
+        indices = draw_subsample(total, sample, self.sample_seed)
 
         def read(part: slice) -> tuple[Array, NDArray[np.int64]]:
             if indices is None:

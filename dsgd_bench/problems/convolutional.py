@@ -108,10 +108,12 @@ class ConvClassifier(Classifier):
         with shared_pool().single_threaded_blas():
             return super().evaluate(models, sample)
 
-    def evaluate_shared(self, x: Array, sample: int, team: Team) -> Evaluation:
+    def evaluate_shared(
+        self, x: Array, sample: int, team: Team, validation_sample: int = 0
+    ) -> Evaluation:
         """Evaluate a model together with other ranks; see `SharedEvaluation`."""
         with shared_pool().single_threaded_blas():
-            return super().evaluate_shared(x, sample, team)
+            return super().evaluate_shared(x, sample, team, validation_sample)
 
     def _build_batch(
         self, count: int, device: Device | None = None

@@ -134,7 +134,7 @@ class Logistic(ProblemExtras):
         self.optimum: float | None = None
         self.dimension = features + 1
         self.shapes = ((self.dimension,),)
-        self._regularization, self._seed = regularization, seed
+        self._regularization, self.sample_seed = regularization, seed
         self._device = device
         self._device_data = self._data.inputs, self._signs
         if device.kind != "cpu":
@@ -184,7 +184,7 @@ class Logistic(ProblemExtras):
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, inputs, signs = self._data, self._data.inputs, self._signs
-        subsample = draw_subsample(self.samples, sample, self._seed)
+        subsample = draw_subsample(self.samples, sample, self.sample_seed)
         if subsample is not None:
             inputs, signs = inputs[subsample], signs[subsample]
         losses = np.empty((len(models), len(inputs)))

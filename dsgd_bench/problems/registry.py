@@ -9,12 +9,15 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import input_files
 from dsgd_bench.plugins.cpu_mask import preserve_cpu_mask
 from dsgd_bench.plugins.registry import Registry
-from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem
+from dsgd_bench.problems.base import TRIAL_ARGUMENTS, Problem, extras_of
 from dsgd_bench.problems.plugin import adapt_plugin
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.schema import Keys
 from dsgd_bench.spec.signatures import settings_of
 from dsgd_bench.spec.trial import ProblemSpec, Trial
+
+SHARED_SAMPLE_SEED = 0
+"""Seed of the samples that all trials with ``measure.shared_sample`` evaluate."""
 
 PROBLEMS = Registry[Callable[..., Problem]](
     "dsgd_bench.problems",
@@ -130,7 +133,11 @@ def _settings_of(problem: Callable[..., Problem]) -> Keys:
 
 def make_for(trial: Trial, device: Device = HOST) -> Problem:
     """Build the problem of a trial, for the use that the trial makes of it."""
-    return make(trial.problem, trial.seed, device=device, usage=Usage.in_trial(trial))
+    usage = Usage.in_trial(trial)
+    problem = make(trial.problem, trial.seed, device=device, usage=usage)
+    if trial.measure.shared_sample:
+        extras_of(problem).sample_seed = SHARED_SAMPLE_SEED
+    return problem
 
 
 @preserve_cpu_mask()

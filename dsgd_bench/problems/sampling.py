@@ -1,6 +1,6 @@
 """Loss estimation on a fixed subsample of the training set, with standard errors.
 
-The subsample depends only on the problem's seed, so all models of all algorithms are
+The subsample depends only on its seed, so all models of all algorithms in a repeat are
 evaluated on the same samples. The sampling error is then nearly the same for all
 models, and the error of a difference is far smaller than each model's standard error.
 """
@@ -28,7 +28,7 @@ def draw_subsample(
     subsample_size : int
         Number of samples to draw without replacement, or 0 for all.
     seed : int
-        Seed of the problem.
+        The problem's ``sample_seed``.
 
     Returns
     -------

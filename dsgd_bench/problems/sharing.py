@@ -61,16 +61,21 @@ ALONE: Team = _Alone()
 class SharedEvaluation(Protocol):
     """A problem whose evaluation can be shared among ranks."""
 
-    def evaluate_shared(self, x: Array, sample: int, team: Team) -> Evaluation:
-        """Evaluate a model on `sample` training samples and the whole held-out set.
+    def evaluate_shared(
+        self, x: Array, sample: int, team: Team, validation_sample: int = 0
+    ) -> Evaluation:
+        """Evaluate a model on `sample` training samples and the held-out set.
 
-        All ranks of `team` pass the same model, and get the same result.
+        All ranks of `team` pass the same model, and get the same result. If not 0,
+        `validation_sample` limits a held-out set that `Problem.evaluate` would sample.
         """
 
 
-def evaluate(problem: Problem, x: Array, sample: int, team: Team) -> Evaluation:
+def evaluate(
+    problem: Problem, x: Array, sample: int, team: Team, validation_sample: int = 0
+) -> Evaluation:
     """Call `SharedEvaluation.evaluate_shared`, or else let one rank evaluate."""
     if isinstance(problem, SharedEvaluation):
-        return problem.evaluate_shared(x, sample, team)
+        return problem.evaluate_shared(x, sample, team, validation_sample)
     models = [x][team.share]
     return team.collect(problem.evaluate([model], sample)[0] for model in models)[0]

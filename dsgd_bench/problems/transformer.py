@@ -136,7 +136,7 @@ class Transformer(Classifier):
         """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, kernel = self._data, host_kernels.transformer_losses
         setup = self._kernel_setup
-        subsample = draw_subsample(self.samples, sample, self._seed)
+        subsample = draw_subsample(self.samples, sample, self.sample_seed)
         indices = np.arange(self.samples) if subsample is None else subsample
         training = data.inputs, data.labels, indices.astype(np.int64)
         held_out = data.held_inputs, data.held_labels, np.arange(len(data.held_inputs))

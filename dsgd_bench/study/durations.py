@@ -29,7 +29,6 @@ from dsgd_bench.spec.trial import (
 from dsgd_bench.study import memory, plan, problem_cache, transfer_time
 from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.trial.scoring.evaluation_limits import (
-    BISECTION_EVALUATIONS,
     PASSES_PER_GRADIENT,
     evaluated_held_out,
 )
@@ -204,9 +203,10 @@ def split_trial(
     if trial.problem.kind == "torch":
         setup += WARM_UP_STEPS * training / max(cost.max_steps or 0.0, WARM_UP_STEPS)
 
-    # Only the leaders of groups evaluate.
+    # Without a shared sample, only the leaders of groups evaluate.
+    evaluators = trial.mpi_ranks if trial.measure.shared_sample else trial.ranks
     evaluating = evaluation * count_evaluations(cost, is_search=is_search)
-    evaluating /= min(cores, trial.ranks)
+    evaluating /= min(cores, evaluators)
     return Duration(setup, training, evaluating + _estimate_averaging(cost, machine))
 
 
@@ -268,7 +268,7 @@ def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
     trial = cost.trial
     has_target = trial.measure.has_target or "target" in trial.origins  # or it will
     points = cost.evaluation.intervals(trial.measure) + 1
-    bisections = BISECTION_EVALUATIONS if has_target else 0
+    bisections = cost.evaluation.bisections if has_target else 0
     if cost.snapshots and cost.snapshots.kept:  # a point needs a snapshot or the end
         points = min(points, cost.snapshots.kept + 1)
         bisections = min(bisections, cost.snapshots.kept + 1 - points)

@@ -163,6 +163,7 @@ class TorchProblem(ProblemExtras):
         usage: Usage | None = None,
     ) -> None:
         self.dtype, self._seed, self._device = dtype, seed, device
+        self.sample_seed = seed
         self._context = TorchContext(device)
         self._usage = usage = usage or Usage()
         on_host = device.kind == "cpu"
@@ -500,10 +501,14 @@ class TorchProblem(ProblemExtras):
                 f"up to {size} samples: {remedy}"
             ) from error
 
-    def evaluate_shared(self, x: Array, sample: int, team: Team) -> Evaluation:
+    def evaluate_shared(
+        self, x: Array, sample: int, team: Team, validation_sample: int = 0
+    ) -> Evaluation:
         """Evaluate a model together with other ranks; see `SharedEvaluation`."""
         training = self._subsample(self.samples, sample)
-        return self._evaluate_or_diverge(x, training, np.arange(self.held or 0), team)
+        size = validation_sample * self.samples_validation
+        validation = self._subsample(self.held or 0, size)
+        return self._evaluate_or_diverge(x, training, validation, team)
 
     def _evaluate_or_diverge(
         self, x: Array, training: Indices, validation: Indices, team: Team = ALONE
@@ -523,7 +528,7 @@ class TorchProblem(ProblemExtras):
         return Evaluation(math.nan, math.nan, math.nan)
 
     def _subsample(self, samples: int, size: int) -> Indices:
-        subsample = draw_subsample(samples, size, self._seed)
+        subsample = draw_subsample(samples, size, self.sample_seed)
         return np.arange(samples) if subsample is None else subsample
 
     def _evaluate(
@@ -597,7 +602,7 @@ class TorchProblem(ProblemExtras):
     @contextmanager
     def _evaluation_mode(self, team: Team) -> Iterator[None]:
         """Enter evaluation mode, with buffers re-estimated for the bound model."""
-        self._seed_generators(self._seed)
+        self._seed_generators(self.sample_seed)
         with self._buffers.counters_preserved():
             # This pass lets the guard detect writes that happen only in training mode.
             self._task.forward(self._random_batch(self._probe_batch))
@@ -632,7 +637,7 @@ class TorchProblem(ProblemExtras):
                 self._task.forward(self._random_batch(size, number))
         if not self._buffers.norms:
             return
-        self._seed_generators(self._seed)
+        self._seed_generators(self.sample_seed)
         # Use a strided subsample, because files may be sorted by class.
         step = -(-self.samples // MAX_STATISTICS_SAMPLES)
         indices = np.arange(0, self.samples, step)

@@ -9,7 +9,7 @@ computes its gradient elsewhere, as SGP does at its de-biased model, needs a cop
 
 The leader records the trace. Its transfers and waits within the group count as
 ``group``, but as ``compute`` if its gradients leave no core for the helper thread. Only
-the leader evaluates models, so batch normalization's statistics come from its samples.
+the leader evaluates snapshots, unless the trial has ``measure.shared_sample``.
 In a server's group, only the leader serves, and the members are idle.
 """
 
@@ -31,7 +31,7 @@ from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trial.accumulation import Accumulator, needs_accumulator
-from dsgd_bench.trial.ballast import strip_ballast, trained_problem
+from dsgd_bench.trial.ballast import add_ballast, strip_ballast, trained_problem
 from dsgd_bench.trial.groups.group_buckets import (
     GroupBuckets,
     GroupLeader,
@@ -57,14 +57,20 @@ class Command(IntEnum):
     STOP_METER = 5
     EVALUATE = 6
     END_WARM_UP = 7
+    EVALUATE_IN_GROUP = 8
 
 
-UNTIMED_COMMANDS = (Command.START_METER, Command.STOP_METER, Command.EVALUATE)
+UNTIMED_COMMANDS = (
+    Command.START_METER,
+    Command.STOP_METER,
+    Command.EVALUATE,
+    Command.EVALUATE_IN_GROUP,
+)
 
-IN_PLACE = 8
+IN_PLACE = 16
 """Flag of a gradient's command: the members read `GroupGradient.leader_model`."""
 
-ACCUMULATE = 16
+ACCUMULATE = 32
 """Flag of a gradient's command: it has several micro-batches."""
 
 
@@ -152,11 +158,26 @@ class GroupGradient:
         group = self.group
         if group.index == 0:
             group.exchange(Command.EVALUATE)
-        group.vectors.broadcast(x)
         team = RankTeam(group.world_rank, trial.mpi_ranks, group.gather_world, stop)
-        model = strip_ballast(problem, x)
+        return self._evaluate_in(team, trial, problem, x)
+
+    def evaluate_in_group(self, trial: Trial, problem: Problem, x: Array) -> Evaluation:
+        """Evaluate the leader's `x`, which has no ballast, on this group's ranks."""
+        group = self.group
+        if group.index == 0:
+            group.exchange(Command.EVALUATE_IN_GROUP)
+            x = add_ballast(problem, x)
+        team = RankTeam(group.index, group.size, group.fabric.gather)
+        return self._evaluate_in(team, trial, problem, x)
+
+    def _evaluate_in(
+        self, team: RankTeam, trial: Trial, problem: Problem, x: Array
+    ) -> Evaluation:
+        self.group.vectors.broadcast(x)
+        model, measure = strip_ballast(problem, x), trial.measure
+        trained = trained_problem(problem)
         return sharing.evaluate(
-            trained_problem(problem), model, trial.measure.sample, team
+            trained, model, measure.sample, team, measure.validation_sample
         )
 
     def end_warm_up(self) -> None:
@@ -209,6 +230,9 @@ class GroupGradient:
             self.meter.start()
         elif command == Command.STOP_METER:
             self.meter.stop()
+        elif command == Command.EVALUATE_IN_GROUP:
+            with np.errstate(all="ignore"):
+                self.evaluate_in_group(trial, problem, self.group.vectors.model)
         else:
             with suppress(sharing.EvaluationStoppedError), np.errstate(all="ignore"):
                 self.evaluate(trial, problem, self.group.vectors.model, None)

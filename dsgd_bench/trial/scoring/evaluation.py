@@ -56,8 +56,14 @@ of the fabric, which a node's ranks average in shared memory with fewer waits.""
 ProgressCallback = Callable[[int, int], None]
 """Callback that receives the points evaluated so far and the total known so far."""
 
+Scorer = Callable[[Array], Evaluation]
+"""Function that evaluates one model with the help of other ranks."""
+
 _History = list[tuple[float, int]]
 """The time and steps of a rank's snapshots, and then of its final model."""
+
+_Scores = dict[int, tuple[Evaluation, float]]
+"""The result and the norm of average models, by the number of their point."""
 
 
 class TimedModel(Struct, frozen=True):
@@ -107,6 +113,11 @@ class EvaluationSettings(Struct, frozen=True):
         This rank's results, so that a resumed evaluation does not compute them again.
     check_stop : callable, optional
         Called on all ranks before each batch of points; raises to end the evaluation.
+    score_together : callable, optional
+        Evaluates a host model that all ranks hold. A bisection asks for one model at a
+        time, for which all ranks but one would otherwise wait.
+    score_in_group : callable, optional
+        Evaluates a model on the device with all ranks of this worker.
     """
 
     measure: MeasureSpec
@@ -121,6 +132,8 @@ class EvaluationSettings(Struct, frozen=True):
     segments: "Segments | None" = None
     log: EvaluationLog | None = None
     check_stop: Callable[[], None] | None = None
+    score_together: Scorer | None = None
+    score_in_group: Scorer | None = None
 
     @classmethod
     def for_trial(cls, trial: Trial, all_reduce_seconds: float) -> "EvaluationSettings":
@@ -423,8 +436,43 @@ class _SnapshotEvaluator:
             self._settings.check_stop()
 
     def _evaluate_averages(self, numbers: Sequence[int]) -> None:
-        """Evaluate average models, each on one rank, and share the results."""
-        rank, size, table = self._fabric.rank, self._fabric.size, self._table
+        """Evaluate average models, and record the results on all ranks."""
+        table, score = self._table, self._settings.score_together
+        if score is not None and len(numbers) == 1:
+            results, held = self._score_on_all_ranks(numbers[0], score)
+        else:
+            results, held = self._score_on_one_rank_each(numbers)
+        for number, (result, norm) in results.items():
+            table.loss_of_mean[number] = result.loss
+            table.loss_error[number] = result.error
+            table.accuracy_of_mean[number] = result.accuracy
+            table.norm_of_mean[number] = norm
+            table.validation_loss_of_mean[number] = result.validation_loss
+            table.metric_of_mean[number] = result.metric
+            if self._settings.identical and not self._is_absent(number):
+                copy_to_local(table, number, result)
+        margins = average_margins(self._settings.measure, vars(table))
+        self._average.update((number, float(margins[number])) for number in numbers)
+        self._offer_averages(numbers, held)
+
+    def _score_on_all_ranks(
+        self, number: int, score: Scorer
+    ) -> tuple[_Scores, dict[int, Array]]:
+        """Return one average model's result; rank 0 also returns the model."""
+        x, distance_squared = self._models[number].x, 0.0
+        if len(self._find_identical([number]).get(number, ())) < self._fabric.size:
+            x = np.empty_like(x)
+            distance_squared = self._compute_average(number, x)
+        self._record_own_model(number, distance_squared)
+        # All ranks must take the same branch of the search, whatever their rounding.
+        first = self._fabric.gather((score(x), float(np.linalg.norm(x))))[0]
+        return {number: first}, {} if self._fabric.rank else {number: x}
+
+    def _score_on_one_rank_each(
+        self, numbers: Sequence[int]
+    ) -> tuple[_Scores, dict[int, Array]]:
+        """Return the results of average models, and the models that this rank has."""
+        rank, size = self._fabric.rank, self._fabric.size
         identical = self._find_identical(numbers)
         assigned: dict[int, Array] = {}
         for position, number in enumerate(numbers):
@@ -441,21 +489,10 @@ class _SnapshotEvaluator:
         own = {}
         for (number, x), score in zip(assigned.items(), scores, strict=True):
             own[number] = score, float(np.linalg.norm(x))
-        results: dict[int, tuple[Evaluation, float]] = {}
+        results: _Scores = {}
         for part in self._fabric.gather(own):
             results |= part
-        for number, (result, norm) in results.items():
-            table.loss_of_mean[number] = result.loss
-            table.loss_error[number] = result.error
-            table.accuracy_of_mean[number] = result.accuracy
-            table.norm_of_mean[number] = norm
-            table.validation_loss_of_mean[number] = result.validation_loss
-            table.metric_of_mean[number] = result.metric
-            if self._settings.identical and not self._is_absent(number):
-                copy_to_local(table, number, result)
-        margins = average_margins(self._settings.measure, vars(table))
-        self._average.update((number, float(margins[number])) for number in numbers)
-        self._offer_averages(numbers, assigned)
+        return results, assigned
 
     def _find_identical(self, numbers: Sequence[int]) -> dict[int, list[int]]:
         """Return the contributing ranks of the points at which their models are equal.
@@ -589,7 +626,10 @@ class _SnapshotEvaluator:
                 for model, buffer in zip(batch, on_device, strict=True):
                     copy(model, buffer)
                 batch = on_device
-            results += self._problem.evaluate(batch, self._settings.limits.sample)
+            if self._settings.score_in_group is None:
+                results += self._problem.evaluate(batch, self._settings.limits.sample)
+            else:
+                results += map(self._settings.score_in_group, batch)
         return results
 
     def _evaluate_one_batch(self, x: Array) -> Evaluation:

@@ -20,8 +20,14 @@ PASSES_PER_GRADIENT = 3
 MIN_CURVE_POINTS = 11
 """Minimum number of points on the loss curve."""
 
+COARSE_CURVE_POINTS = 8
+"""Points on the loss curve of a trial with ``measure.shared_sample`` and a target."""
+
 BISECTION_EVALUATIONS = 10
 """Number of evaluations reserved for locating the target by bisection."""
+
+COARSE_BISECTIONS = 5
+"""Evaluations that bisect one interval of the coarse curve, of up to 32 grid times."""
 
 SAMPLED_LOCAL_POINTS = 2
 """Curve points at which workers' local models are evaluated, if they are limited."""
@@ -42,12 +48,15 @@ class EvaluationLimits(Struct, frozen=True):
         the workers' local models are evaluated.
     workers : int
         Approximate number of simulated workers whose local models are evaluated.
+    bisections : int
+        Expected number of further points that locate the target.
     """
 
     sample: int = 0
     points: float = math.inf
     local_points: float = math.inf
     workers: int = EXACT_WORKERS
+    bisections: int = BISECTION_EVALUATIONS
 
     def intervals(self, measure: MeasureSpec) -> int:
         """Return the number of equal intervals between the points of the loss curve."""
@@ -78,6 +87,9 @@ def choose_limits(
     form, or if the evaluation sample omits no data. In the last case, running averages
     get few local points, since they hardly differ from their mean.
 
+    A trial with a shared sample and a target is one of many that are run for their
+    times to target. It bisects a coarse curve, however small the data set is.
+
     Parameters
     ----------
     measure : MeasureSpec
@@ -89,6 +101,14 @@ def choose_limits(
     """
     if not measure.sample or problem.held is None:
         return EvaluationLimits()
+    if measure.shared_sample and measure.has_target:
+        return EvaluationLimits(
+            sample=measure.sample,
+            points=COARSE_CURVE_POINTS,
+            local_points=1,
+            workers=SAMPLED_WORKERS,
+            bisections=COARSE_BISECTIONS,
+        )
     held = evaluated_held_out(problem, measure.sample)
     samples = extras_of(problem).evaluated_samples or problem.samples
     if samples <= measure.sample and held == problem.held:

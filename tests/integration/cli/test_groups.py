@@ -51,3 +51,23 @@ def test_a_failing_member_ends_the_job(dsgd_bench, fault, message):
     process = dsgd_bench("run", study, "--machine", machine, *IN_PAIRS, **broken)
     assert process.returncode == 1
     assert message in (folder / ERROR).read_text()
+
+
+def test_all_ranks_share_the_evaluation_of_a_shared_sample(dsgd_bench):
+
+    study = dsgd_bench.study(text=small_study(ranks=4, budget="steps = 24"))
+    command = ("run", study, *IN_PAIRS, "--set", "measure.shared_sample=false,true")
+    kinds, target = "algorithm.kind=allreduce,sgp", "measure.target.loss=2.0"
+    process = dsgd_bench(*command, "--set", kinds, "--set", target)
+    assert process.returncode == 0, process.stdout + process.stderr
+    traces = map(reader.open_trace, dsgd_bench.folder.glob("results/tiny/*/trace.h5"))
+    runs = {(x.trial.algorithm.kind, x.trial.measure.shared_sample): x for x in traces}
+    for kind in ("allreduce", "sgp"):
+        alone, shared = runs[kind, False], runs[kind, True]
+        assert shared.time_to_target.samples > 0
+        assert shared["loss_of_mean"][-1] == pytest.approx(alone["loss_of_mean"][-1])
+        assert shared["local_loss"][:, -1] == pytest.approx(alone["local_loss"][:, -1])
+    alone, shared = runs["allreduce", False], runs["allreduce", True]
+    losses = dict(zip(alone["copy_steps"][0], alone["loss_of_mean"], strict=True))
+    for step, loss in zip(shared["copy_steps"][0], shared["loss_of_mean"], strict=True):
+        assert loss == pytest.approx(losses.get(step, loss))

@@ -5,8 +5,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+import dsgd_bench as db
 from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.study import durations, plan
+from dsgd_bench.trace import reader
 from dsgd_bench.trial.scoring.evaluation_limits import (
+    COARSE_BISECTIONS,
+    COARSE_CURVE_POINTS,
     MIN_CURVE_POINTS,
     EvaluationLimits,
     choose_limits,
@@ -33,3 +38,40 @@ def test_small_closed_form_or_requested_evaluation_is_exact() -> None:
     assert choose_limits(MeasureSpec(sample=0), problem, 1e9) == EvaluationLimits()
     problem.held = None
     assert choose_limits(MeasureSpec(sample=99), problem, 1e9) == EvaluationLimits()
+
+
+@pytest.mark.parametrize("kind", ["allreduce", "adpsgd"])
+def test_a_shared_sample_finds_the_same_crossing_with_few_models(kind, tmp_path):
+    tables = {
+        "study": {"ranks": 4, "budget": {"steps": 120}},
+        "problem": {"kind": "softmax", "data": "digits", "batch": 4},
+        "optimizer": {"lr": 0.3},
+        "compute": {"mode": "emulated", "seconds": 0.004},
+        "measure": {"target": {"loss": 0.6}, "average_window": 0.1},
+        "algorithm": {"kind": kind},
+    }
+    traces = []
+    for is_shared in (False, True):
+        study = db.read_study(tables, {"measure.shared_sample": is_shared})
+        db.simulate(study, results=tmp_path / str(is_shared))
+        traces += map(reader.open_trace, tmp_path.glob(f"{is_shared}/*/*/trace.h5"))
+    full, coarse = traces
+    assert coarse.time_to_target.sustained.seconds == pytest.approx(
+        full.time_to_target.sustained.seconds
+    )
+    assert np.array_equal(
+        coarse["loss_of_mean"][[0, -1]], full["loss_of_mean"][[0, -1]]
+    )
+    evaluated = len(coarse["loss_of_mean"])
+    assert evaluated <= COARSE_CURVE_POINTS + 2 * COARSE_BISECTIONS
+    assert len(full["loss_of_mean"]) > 40
+    estimate = durations.count_evaluations(plan.estimate_cost(study.trials[0]))
+    if kind != "allreduce":
+        evaluated += np.isfinite(coarse["local_loss"]).sum()
+    print(
+        evaluated,
+        estimate,
+        len(full["loss_of_mean"]),
+        np.isfinite(full["local_loss"]).sum(),
+    )
+    assert evaluated / 1.5 <= estimate <= 1.5 * evaluated
