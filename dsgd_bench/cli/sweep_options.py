@@ -99,7 +99,8 @@ def add_axis_options(command: argparse.ArgumentParser) -> None:
         default=(),
         metavar="S,S,...",
         help="run under these conditions, such as none, 4x for a straggler, delays, "
-        "delays:20%%, large-messages or 1Gbit (default: those of the study)",
+        "delays:20%%, large-messages or 1Gbit (default: those of the study; none for "
+        "sweep --workload)",
     )
 
 

@@ -9,6 +9,7 @@ import gc
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,14 +19,18 @@ from dsgd_bench.config.inputs import watch_directories
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.plugins import loader, opened_files
+from dsgd_bench.problems.base import WorkloadSettings, extras_of
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.spec.trial import Trial
 
 
-def pin_loaded_modules(tables: Table, trials: Iterable[Trial]) -> Table:
+def pin_loaded_modules(
+    tables: Table, trials: Iterable[Trial], *, are_built: bool = False
+) -> Table:
     """Return a study's tables, with hashes that cover what its problems load.
 
-    The tables themselves are returned if their hashes already do.
+    The tables themselves are returned if their hashes already do. With `are_built`, the
+    caller has passed the trials to `build`.
     """
     built: dict[str, set[bytes]] = defaultdict(set)
     for trial in trials:
@@ -33,8 +38,9 @@ def pin_loaded_modules(tables: Table, trials: Iterable[Trial]) -> Table:
             key = _identify_build(trial, digest)
             if loader.needs_build(digest, key) and key not in built[digest]:
                 built[digest].add(key)
-                if key:
-                    _build(trial)
+                if key and not are_built:
+                    with suppress(DsgdError):  # building it for its use reports that
+                        build(trial)
     renamed = {}
     for digest, keys in built.items():
         if (complete := loader.add_built_modules(digest, keys)) != digest:
@@ -49,14 +55,16 @@ def _identify_build(trial: Trial, digest: str) -> bytes:
     return text.replace(pinned, b"") if pinned in text else b""
 
 
-def _build(trial: Trial) -> None:
+def build(trial: Trial) -> WorkloadSettings:
+    """Build a trial's problem without running it; return its workload's settings."""
     watch_directories(trial)
-    # An error is reported when the problem is built for its use.
-    with suppress(DsgdError), opened_files.observe(opened_files.of_problem(trial)):
-        usage = Usage(runs=False, trains=False)
-        problems.make(trial.problem, trial.seed, usage=usage)
-    if trial.problem.kind == "torch":
-        gc.collect()  # frees the model
+    make = partial(problems.make, usage=Usage(runs=False, trains=False))
+    try:
+        with opened_files.observe(opened_files.of_problem(trial)):
+            return extras_of(make(trial.problem, trial.seed)).workload_settings
+    finally:
+        if trial.problem.kind == "torch":
+            gc.collect()  # frees the model
 
 
 def _rename(value: Any, digests: Mapping[str, str]) -> Any:

@@ -62,6 +62,14 @@ class MetricInfo:
     higher_is_better: bool
 
 
+@dataclass(frozen=True)
+class WorkloadSettings:
+    """The optimizer and the batch that a `Workload` gives; by default neither."""
+
+    optimizer: str = ""
+    batch: int = 0
+
+
 ACCURACY = MetricInfo("accuracy", higher_is_better=True)
 
 
@@ -274,6 +282,8 @@ class ProblemExtras:
         Whether a workload fails on other batch sizes than the user's, such as odd ones.
     sample_seed : int
         Seed of the evaluated subsample; see `registry.make_for`.
+    workload_settings : WorkloadSettings
+        A workload's defaults for its study.
     """
 
     fused = captures_graphs = False
@@ -286,6 +296,7 @@ class ProblemExtras:
     can_run = True
     needs_full_batches = False
     sample_seed = 0
+    workload_settings = WorkloadSettings()
 
     def least_batch(self) -> int:
         """Return the fewest samples that load balancing may give to a rank."""

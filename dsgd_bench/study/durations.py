@@ -283,7 +283,8 @@ def count_evaluations(cost: plan.TrialCost, *, is_search: bool = False) -> float
         return points + bisections
     local_points = 0 if is_search else min(points, limits.local_points)
     workers = min(trial.ranks, limits.workers) if trial.network else trial.ranks
-    return points + bisections + workers * (local_points + bisections / 2)
+    local_points += bisections * limits.local_share
+    return points + bisections + workers * local_points
 
 
 def _isolate_problem(trial: Trial) -> Trial:

@@ -10,6 +10,7 @@ from msgspec import structs
 from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
+from dsgd_bench.config.workload_settings import names_workload
 from dsgd_bench.host import environment
 from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.io import printing
@@ -70,7 +71,7 @@ def prepare_study(
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
-    would share GPUs or cores, and under ``forms.contenders`` all but the largest size.
+    would share GPUs or cores, and all but the largest size of a sweep that races.
     A study that `is_fitted` keeps its sizes and its device, as in the job of its pilot.
     Inside an MPI job, this is collective.
 
@@ -181,10 +182,12 @@ def _fit_to_hardware(study: Study, site: Site, machine: Machine) -> Study:
 
 
 def _keep_contenders_size(study: Study) -> Study:
-    """Return a study of contenders at its largest size, unless the user wrote sizes."""
-    options = forms.read_options(study.tables)
-    is_default = shipped.is_shipped_study(study.path) and not study.has_named_sizes
-    if not (options and options.contenders and is_default):
+    """Return a sweep that races at its largest size, unless the user wrote sizes."""
+    if study.has_named_sizes or not shipped.is_shipped_study(study.path):
+        return study
+    has_workload = names_workload(study.tables.get("problem"))
+    is_default = has_workload and study.path.stem == "sweep"
+    if not study.tables.get(forms.FORMS, {}).get("contenders", is_default):
         return study
     sizes = {trial.mpi_ranks for trial in study.trials}
     return _with_sizes(study, "rank", [max(sizes)]) if len(sizes) > 1 else study

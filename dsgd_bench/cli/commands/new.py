@@ -132,8 +132,7 @@ def write_workload(arguments: argparse.Namespace) -> int:
     """Write the commented PyTorch workload template."""
     file = _copy_template(shipped.PLUGIN_TEMPLATES / "my_workload.py", arguments.file)
     workload = "--workload", f"{file}:make"
-    options = "--optimizer", "adamw", "--batch", "2", "--contenders", "--confirm"
-    _print_next_step(file, "run", "sweep", *workload, *options)
+    _print_next_step(file, "run", "sweep", *workload)
     standard = shlex.join(["dsgd-bench", "run", "standard", *workload])
     printing.print_line(f"to predict a run that is too long to sweep: {standard}")
     return 0

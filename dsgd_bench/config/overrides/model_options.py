@@ -11,7 +11,6 @@ from dsgd_bench.config import sweep
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.phrases import join_names
 from dsgd_bench.problems import PROBLEMS
 
 DILUTED = "diluted-digits"
@@ -79,7 +78,6 @@ def describe_model(
 
     if "--workload" in flags:
         implied["problem.kind"] = "torch"
-        notes += _describe_defaults(tables, keys)
     if mode := _choose_timing(tables, keys, flags, is_simulated=is_simulated):
         implied["compute.mode"] = mode
     notes += _check_gradient_time(changed, keys, flags, is_simulated=is_simulated)
@@ -186,20 +184,6 @@ def _has_digits(problem: Table) -> bool:
     given, shipped = {"data": "digits"} | problem, protocols.SHIPPED.problem
     keys = (given.keys() | shipped.keys()) - DILUTED_KEYS
     return all(given.get(key) == shipped.get(key) for key in keys)
-
-
-def _describe_defaults(tables: Table, keys: Collection[str]) -> list[str]:
-    """Return a note if a workload keeps settings that were meant for another model."""
-    problem, kept = _read_section(tables, "problem"), {}
-    if "optimizer.kind" not in keys:
-        kind = _read_section(tables, "optimizer").get("kind", "sgd")
-        kept["--optimizer"] = f"optimizer {kind}"
-    if "problem.batch" not in keys and "batch" in problem:
-        kept["--batch"] = f"batch of {problem['batch']} per rank"
-    if not kept or "workload" in problem:
-        return []
-    settings, flags = join_names(list(kept.values())), join_names(list(kept))
-    return [f"the workload keeps the study's {settings}: give yours with {flags}"]
 
 
 def _read_section(tables: Table, name: str) -> Table:

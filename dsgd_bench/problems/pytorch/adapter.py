@@ -40,6 +40,7 @@ from dsgd_bench.problems.base import (
     Evaluation,
     ProblemExtras,
     ReadyCallback,
+    WorkloadSettings,
 )
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
@@ -239,7 +240,11 @@ class TorchProblem(ProblemExtras):
             source = partial(
                 build_workload, name, arguments, self._seed, self.dtype.name
             )
-            return WorkloadTask(*source(), self._placement, source)
+            workload, code = source()
+            self.workload_settings = WorkloadSettings(
+                workload.optimizer or "", workload.batch or 0
+            )
+            return WorkloadTask(workload, code, self._placement, source)
         shape = checked_shape(shape, data.inputs.shape[1])
         return (RegressionTask if data.regression else ClassificationTask)(
             name,

@@ -48,6 +48,13 @@ class Workload:
         Maximum number of samples in a batch during evaluation.
     labels : array_like, optional
         Integer class of each training sample, for non-IID sharding.
+    optimizer : str, optional
+        The optimizer with which you train: ``"adamw"``, ``"adam"``, ``"sgd"``, a class
+        such as ``"torch.optim.RMSprop"``, or ``"FILE:NAME"``. ``--optimizer`` and a
+        study's ``optimizer.kind`` override it. The default is SGD.
+    batch : int, optional
+        Samples of one rank in one pass. ``--batch`` and a study's ``problem.batch``
+        override it. A sweep needs one of the three.
 
     Notes
     -----
@@ -95,3 +102,5 @@ class Workload:
     higher_is_better: bool = True
     evaluation_batch: int = 32
     labels: Any = None
+    optimizer: str | None = None
+    batch: int | None = None

@@ -16,6 +16,7 @@ from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.spec.schema import did_you_mean
+from dsgd_bench.spec.trial import BUILT_IN_OPTIMIZERS
 
 FIELDS = tuple(field.name for field in fields(Workload))
 
@@ -51,7 +52,12 @@ def build_workload(
         _check_dataset(workload.validation, "validation", code)
     _check_options(workload, code)
     labels, metric_name = _checked_labels(workload, code), _metric_name(workload)
-    return replace(workload, labels=labels, metric_name=metric_name), code
+    workload = replace(workload, labels=labels, metric_name=metric_name)
+    optimizer, batch = (
+        _checked_optimizer(workload, code),
+        _checked_batch(workload, code),
+    )
+    return replace(workload, optimizer=optimizer, batch=batch), code
 
 
 def _as_workload(result: Any, code: UserCode) -> Workload:
@@ -92,8 +98,8 @@ def _check_dataset(dataset: Any, part: str, code: UserCode) -> None:
     if isinstance(dataset, DataLoader):
         raise code.error(
             f"returns a DataLoader as {part}",
-            "give its dataset, and its collate_fn as collate; the study sets the batch "
-            "size and the order",
+            "give its dataset, its collate_fn as collate and its batch_size as batch; "
+            "the study sets the order",
         )
     indexable = hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")
     if isinstance(dataset, IterableDataset):
@@ -159,6 +165,30 @@ def _checked_labels(workload: Workload, code: UserCode) -> Any:
         fault = f"has labels of shape {labels.shape} and type {labels.dtype}"
         raise code.error(fault, remedy)
     return labels.astype(np.int64)
+
+
+def _checked_optimizer(workload: Workload, code: UserCode) -> str | None:
+    name = cast(object, workload.optimizer)
+    if name is None:
+        return None
+    if isinstance(name, str) and name.strip().lower() in BUILT_IN_OPTIMIZERS:
+        return name.strip().lower()
+    if isinstance(name, str) and "." in name:
+        return name.strip()
+    shown = f"{name!r:.60}" if isinstance(name, str) else _describe(name)
+    raise code.error(
+        f"has {shown} as optimizer",
+        'give a name: "adamw", "adam", "sgd", "torch.optim.NAME" or "FILE:NAME"',
+    )
+
+
+def _checked_batch(workload: Workload, code: UserCode) -> int | None:
+    batch = cast(object, workload.batch)
+    if batch is None:
+        return None
+    if isinstance(batch, bool) or not isinstance(batch, int | np.integer) or batch < 1:
+        raise code.error(f"has batch = {batch!r:.60}", "give a positive integer")
+    return int(batch)
 
 
 def _metric_name(workload: Workload) -> str:

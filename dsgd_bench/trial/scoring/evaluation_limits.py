@@ -50,6 +50,8 @@ class EvaluationLimits(Struct, frozen=True):
         Approximate number of simulated workers whose local models are evaluated.
     bisections : int
         Expected number of further points that locate the target.
+    local_share : float
+        Expected evaluations of the local models for each of those points.
     """
 
     sample: int = 0
@@ -57,6 +59,7 @@ class EvaluationLimits(Struct, frozen=True):
     local_points: float = math.inf
     workers: int = EXACT_WORKERS
     bisections: int = BISECTION_EVALUATIONS
+    local_share: float = 0.5
 
     def intervals(self, measure: MeasureSpec) -> int:
         """Return the number of equal intervals between the points of the loss curve."""
@@ -108,6 +111,7 @@ def choose_limits(
             local_points=1,
             workers=SAMPLED_WORKERS,
             bisections=COARSE_BISECTIONS,
+            local_share=1.5,  # their own bisection, and the checks before it
         )
     held = evaluated_held_out(problem, measure.sample)
     samples = extras_of(problem).evaluated_samples or problem.samples

@@ -82,12 +82,6 @@ def test_a_workload_is_measured_unless_its_time_is_emulated(line, compute):
     }
 
 
-def test_a_workload_is_told_once_what_it_keeps(capsys):
-    read_overrides("run sweep --workload m.py:f")
-    (kept,) = capsys.readouterr().err.splitlines()
-    assert "optimizer sgd and batch of 2 per rank" in kept
-
-
 @pytest.mark.parametrize(
     "line",
     [

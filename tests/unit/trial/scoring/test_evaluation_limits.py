@@ -68,10 +68,4 @@ def test_a_shared_sample_finds_the_same_crossing_with_few_models(kind, tmp_path)
     estimate = durations.count_evaluations(plan.estimate_cost(study.trials[0]))
     if kind != "allreduce":
         evaluated += np.isfinite(coarse["local_loss"]).sum()
-    print(
-        evaluated,
-        estimate,
-        len(full["loss_of_mean"]),
-        np.isfinite(full["local_loss"]).sum(),
-    )
     assert evaluated / 1.5 <= estimate <= 1.5 * evaluated

@@ -1,0 +1,133 @@
+"""The optimizer and the batch of a `Workload`, as defaults of the study that trains it.
+
+They are written into the study's tables, so its trials are those of ``--optimizer`` and
+``--batch``. The standard benchmark takes the optimizer for its advice.
+"""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from dsgd_bench.config import loaded_modules, sweep, tuned
+from dsgd_bench.config.cells import protocols
+from dsgd_bench.config.pinning import pin_references
+from dsgd_bench.config.standard.benchmark import BENCHMARK, SIZE
+from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import ConfigError, DsgdError
+from dsgd_bench.plugins import loader
+from dsgd_bench.problems.base import WorkloadSettings
+from dsgd_bench.spec.trial import Trial
+
+ADVISED_OPTIMIZERS = {
+    **dict.fromkeys(("sgd", "torch.optim.SGD"), "sgd"),
+    **dict.fromkeys(
+        ("adam", "adamw", "torch.optim.Adam", "torch.optim.AdamW"), "adamw"
+    ),
+}
+"""A workload's optimizer -> the standard benchmark's name for it."""
+
+
+def apply(
+    tables: Table,
+    written: Table,
+    overrides: Table,
+    list_trials: Callable[[Table], Sequence[Trial]],
+    *,
+    is_shipped: bool,
+) -> Table:
+    """Return overridden `tables` with the workload's values for the keys they omit.
+
+    `written` has the tables before the `overrides`. `list_trials` returns a trial for
+    each problem of a [problem] table.
+
+    Raises
+    ------
+    ConfigError
+        If a sweep has no batch or cannot build its workload, or if swept workloads
+        give different values.
+    """
+    entries = _as_list(tables.get("problem"))
+    if not any(map(names_workload, entries)):
+        return tables
+    is_sweep = tuned.tune_options(tables).pilot
+    is_digits = written.get("problem") == protocols.SHIPPED.problem
+    has_given_batch = all("batch" in x for x in _as_list(overrides.get("problem", {})))
+    has_foreign_batch = (is_shipped or is_digits) and not has_given_batch
+    # The rates of other shipped studies belong to their own optimizers.
+    keeps_optimizer = is_shipped and not (is_sweep or SIZE in tables)
+    needs_optimizer = not (keeps_optimizer or _has_optimizer(tables))
+
+    problems, built, optimizers = [], list[Trial](), set[str]()
+    for entry in entries:
+        problems.append(entry)
+        if not names_workload(entry):
+            continue
+        needs_batch = has_foreign_batch or "batch" not in entry
+        if not (needs_batch or needs_optimizer):
+            continue
+        trials = list_trials(entry)
+        found = [_read_settings(trial, is_required=is_sweep) for trial in trials]
+        built += trials
+        optimizers.update(settings.optimizer for settings in found)
+        if not needs_batch:
+            continue
+        if batch := _choose_common({settings.batch for settings in found}, "batch"):
+            problems[-1] = entry | {"batch": batch}
+        elif is_sweep:
+            raise ConfigError(
+                "the workload has no batch: give the samples per rank and pass with "
+                "which you train, as Workload(..., batch=32), --batch 32 or "
+                "problem.batch = 32"
+            )
+
+    tables = tables | {"problem": problems if problems[1:] else problems[0]}
+    if needs_optimizer and (optimizer := _choose_common(optimizers, "optimizer")):
+        tables = _with_optimizer(tables, optimizer, built[0])
+    return loaded_modules.pin_loaded_modules(tables, built, are_built=True)
+
+
+def names_workload(problem: Any) -> bool:
+    """Return whether a [problem] table has a PyTorch workload."""
+    if not isinstance(problem, dict):
+        return False
+    kind = problem.get("kind", "torch")  # a benchmark's size supplies it
+    return kind == "torch" and bool(problem.get("workload"))
+
+
+def _has_optimizer(tables: Table) -> bool:
+    name, key = (BENCHMARK, "optimizer") if SIZE in tables else ("optimizer", "kind")
+    entries = _as_list(tables.get(name, {}))
+    return all(not isinstance(entry, dict) or key in entry for entry in entries)
+
+
+def _read_settings(trial: Trial, *, is_required: bool) -> WorkloadSettings:
+    try:
+        return loaded_modules.build(trial)
+    except DsgdError:
+        if is_required:
+            raise
+        return WorkloadSettings()  # building the problem for its use reports the error
+
+
+def _choose_common(values: set[Any], name: str) -> Any:
+    if len(values) > 1:
+        raise ConfigError(
+            f"the study's workloads differ in their {name}: choose one with --{name}"
+        )
+    return next(iter(values))
+
+
+def _with_optimizer(tables: Table, optimizer: str, trial: Trial) -> Table:
+    if SIZE in tables:
+        advised = ADVISED_OPTIMIZERS.get(optimizer)
+        changes = {BENCHMARK: {"optimizer": advised}} if advised else {}
+        merged: Table = sweep.merge(tables, changes)
+        return merged
+    folder = Path(loader.location_of(trial.problem.settings["workload"])).parent
+    default = pin_references({"kind": optimizer}, folder, ("optimizer",))
+    entries = [default | entry for entry in _as_list(tables.get("optimizer", {}))]
+    return tables | {"optimizer": entries if entries[1:] else entries[0]}
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
