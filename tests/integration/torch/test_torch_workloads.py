@@ -277,7 +277,7 @@ def test_arguments_are_swept_validated_and_identify_trials(source, tmp_path):
 @pytest.mark.parametrize("study", ["sweep", "sweep-large"])
 def test_the_replaced_problem_overrides_no_default_of_a_workload(source, study):
     def read_arguments(**given):
-        given |= {"kind": "torch", "workload": f"{source}:namesakes"}
+        given |= {"kind": "torch", "workload": f"{source}:namesakes", "batch": 4}
         changes = {f"problem.{key}": value for key, value in given.items()}
         settings = config.read_study(study, changes).trials[0].problem.settings
         return settings["hidden"], settings["data"]
@@ -395,7 +395,7 @@ def test_the_printed_commands_sweep_and_rank_the_template(
     assert dispatch.main(["new", "workload", "mine.py"]) == 0
     lines = capsys.readouterr().out.splitlines()
     sweep, standard = (line.partition("dsgd-bench run")[2].split() for line in lines)
-    assert (sweep[0], *sweep[-2:]) == ("sweep", "--contenders", "--confirm")
+    assert sweep == ["sweep", "--workload", "mine.py:make"]
     assert dispatch.main(["plan", *sweep, "--set=study.ranks=2"]) == 0
     command = ["plan", "--set=algorithm.kind=sgp", "--set=study.repeats=1", *standard]
     assert dispatch.main(command) == 0
@@ -411,6 +411,7 @@ def test_the_template_reaches_a_metric_on_mpi(tmp_path, monkeypatch):
     study = tables({"workload": "mine.py:make", "points": 640}, target={"metric": 0.25})
     study["study"]["budget"] = {"steps": 100, "seconds": 60}
     study["compute"]["seconds"] = 0.001
+    study["optimizer"]["lr"] = 0.01  # for the template's AdamW
     dsgd_bench.run(study, results=tmp_path / "results")
     trace = only_trace(tmp_path / "results")
     assert trace.status == "reached"
