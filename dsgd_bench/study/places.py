@@ -41,16 +41,19 @@ def on_new_ranks(machine: Machine, display: StudyDisplay) -> Iterator[Execute]:
         yield execute
 
 
-def in_simulator(display: "SimulationDisplay", processes: int) -> Execute:
-    """Simulate the trials in at most so many processes."""
-    from dsgd_bench.study import simulation
+@contextmanager
+def in_simulator(
+    study: Study, display: "SimulationDisplay", processes: int
+) -> Iterator[Execute]:
+    """Simulate the batches of a study in at most so many processes."""
+    from dsgd_bench.study.simulation import open_simulator
 
-    def execute(study: Study, results: Path, is_silent: bool) -> StudyOutcome:
-        if is_silent:
-            return simulation.simulate_study(study, results, SilentDisplay())
-        return simulation.simulate_study(study, results, display, processes)
+    with open_simulator(study, min(processes, len(study.trials))) as simulate:
 
-    return execute
+        def execute(batch: Study, results: Path, is_silent: bool) -> StudyOutcome:
+            return simulate(batch, results, SilentDisplay() if is_silent else display)
+
+        yield execute
 
 
 def drive_in_job(

@@ -94,6 +94,8 @@ class Decision(enum.Enum):
 class SharedRound(NamedTuple):
     """The open jobs that a run offers to its helpers, and its `StudyOutcome.since`."""
 
+    study: Study
+    results: Path
     jobs: Sequence[Job]
     since: float
 
@@ -122,7 +124,7 @@ def run_study(  # noqa: PLR0913 (the last three depend on the place)
         Runs one trial. The default starts ranks with the machine's launcher, once for
         each `series` of trials.
     helpers : HelperPool, optional
-        Processes that `join_study`. Their trials are waited for and count as part of
+        Processes that `join_studies`. Their trials are waited for and count as part of
         this run.
     launcher : RankLauncher, optional
         A launcher whose ranks outlast this study.
@@ -175,25 +177,29 @@ def _run_trials(
         if helpers is None:
             _process_round(jobs, outcome, process)
         else:
-            _share_round(jobs, outcome, process, helpers)
+            _share_round(study, jobs, outcome, process, helpers)
         for repeats in disturbed_trials.list_repeats(jobs, outcome):
             _process_round(repeats, outcome, process)
         jobs = add_confirmations(study, outcome)
 
 
-def join_study(
-    study: Study, results: Path, display: StudyDisplay, execute: TrialExecutor
+def join_studies(
+    display: StudyDisplay, execute: TrialExecutor
 ) -> Callable[[SharedRound], None]:
     """Return the function with which a helper takes part in a round of `run_study`.
 
     A helper plans no confirmations, so they never depend on which trial ends first.
     """
-    outcome = begin_study(study, results, Machine())
-    process = _create_processor(outcome, display, execute)
+    joined: dict[tuple[str, float], tuple[StudyOutcome, Callable[[Job], bool]]] = {}
 
     def take_part(shared: SharedRound) -> None:
-        outcome.since = shared.since  # a trial may have failed before this one started
-        _process_round(shared.jobs, outcome, process)
+        key = shared.study.name, shared.since
+        if key not in joined:
+            outcome = begin_study(shared.study, shared.results, Machine())
+            outcome.since = shared.since  # a trial may have failed meanwhile
+            joined.clear()
+            joined[key] = outcome, _create_processor(outcome, display, execute)
+        _process_round(shared.jobs, *joined[key])
 
     return take_part
 
@@ -227,6 +233,7 @@ def _process_round(
 
 
 def _share_round(
+    study: Study,
     jobs: Sequence[Job],
     outcome: StudyOutcome,
     process: Callable[[Job], bool],
@@ -253,7 +260,8 @@ def _share_round(
     while waiting:
         if has_progressed:  # the end of a pilot gives idle helpers new work
             open_jobs = [*locked, *waiting]
-            helpers.offer(SharedRound(open_jobs, outcome.since), len(open_jobs) - 1)
+            shared = SharedRound(study, outcome.folder.parent, open_jobs, outcome.since)
+            helpers.offer(shared, len(open_jobs) - 1)
         # Checked before the trial, so that the last helper's results are not missed.
         may_change |= helpers.is_busy
         job = waiting.popleft()

@@ -109,7 +109,7 @@ def _review(
     has_changed = False
     for parent in folder / PROBES, folder / SEARCHES, folder:
         reviewer = _FolderReview(parent, venue, dry_run, result)
-        for place, trial in _pair_with_trials(parent, own, examples):
+        for place, trial in _pair_with_trials(parent, own, examples, venue):
             if reviewer.judge(place, trial, is_planned=place.path in own):
                 undecided.append(place)
         result.lines += reviewer.describe()
@@ -128,14 +128,16 @@ def _identify_problem(trial: Trial) -> Hashable:
 
 
 def _pair_with_trials(
-    parent: Path, own: dict[Path, Trial], examples: dict[Hashable, Trial]
+    parent: Path, own: dict[Path, Trial], examples: dict[Hashable, Trial], venue: Venue
 ) -> list[tuple[TrialFolder, Trial]]:
     """Return the places in a folder, each with a trial of today's on its problem."""
     pairs = {path: trial for path, trial in own.items() if path.parent == parent}
     for found in (*trials.find(parent), *trials.find(parent / STALE)):
         path = parent / found.name
         is_direct = found.path == path or found.path.is_relative_to(parent / STALE)
-        stored = trials.read_trial(found) if is_direct and path not in pairs else None
+        # A race asks for a review before each of its many small batches.
+        is_known = path in pairs or _reviewed.get(path.absolute(), [None])[0] == venue
+        stored = trials.read_trial(found) if is_direct and not is_known else None
         if stored and (example := examples.get(_identify_problem(stored))):
             pairs[path] = example
     return [(TrialFolder(path), trial) for path, trial in pairs.items()]

@@ -38,10 +38,11 @@ def write_pilot_settings(
         return study
     backend, placed = tuned.tune_options(study.tables).backend, study
     needs_gpu = any(map(requested_gpus.needs_gpu, study.trials))
-    with places.on_new_ranks(machine, SilentDisplay()) as execute:
-        if backend == "simulator" or (backend == "auto" and not needs_gpu):
-            execute = places.in_simulator(SilentDisplay(), processes=1)  # noqa: PLW2901
-            placed = _simulate_on_cpu(study)
+    place = places.on_new_ranks(machine, SilentDisplay())
+    if backend == "simulator" or (backend == "auto" and not needs_gpu):
+        placed = _simulate_on_cpu(study)
+        place = places.in_simulator(placed, SilentDisplay(), processes=1)
+    with place as execute:
         driver = Driver(placed, Place(results, machine, execute, announce=announce))
         calibrations = driver.drive(pilot.calibrate(read_experiment(placed))) or []
     if not any(calibration.cost for calibration in calibrations):
