@@ -17,7 +17,6 @@ from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of
-from dsgd_bench.spec.forms import PROBE_STEPS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -82,7 +81,7 @@ def estimate_trials(
     for index, cost in costs.items():
         with suppress(Exception):
             seconds = _estimate(cost, machine, is_search=False)
-            if seconds is not None and cost.trial.network and not cost.is_omitted:
+            if seconds is not None and cost.trial.network:
                 seconds += TRACE_SECONDS
             estimates[index] = seconds
     return estimates
@@ -136,8 +135,10 @@ def _estimate(
         return _estimate_simulation(cost, is_search=is_search) if is_timed else None
     if cost.seconds is None or not (is_timed or trial.problem.kind == "torch"):
         return cost.seconds
-    own = split_trial(cost, machine, is_search=is_search)
-    return own.total + split_probes(cost, machine).total
+    shares_ranks = identify_series(trial, machine) is not None
+    return split_trial(
+        cost, machine, is_search=is_search, shares_ranks=shares_ranks
+    ).total
 
 
 def with_gradient_seconds(trial: Trial, seconds: float) -> Trial:
@@ -147,8 +148,8 @@ def with_gradient_seconds(trial: Trial, seconds: float) -> Trial:
 
 
 def _estimate_simulation(cost: plan.TrialCost, *, is_search: bool) -> float:
-    """Return the CPU time of a simulated trial and its probes."""
-    trial = cost.trained
+    """Return the CPU time of a simulated trial."""
+    trial = cost.trial
     gradient, evaluation, model_bytes = _time_problem(_isolate_problem(trial).to_json())
     facts = ALGORITHMS[trial.algorithm.kind]
     step = tuning_cost.estimate_step_overhead(trial.flat(), facts, model_bytes)
@@ -156,12 +157,9 @@ def _estimate_simulation(cost: plan.TrialCost, *, is_search: bool) -> float:
     setup = tuning_cost.RUN_SECONDS
     if trial.problem.kind == "torch":
         setup += problem_cache.time_build(trial, is_first=False)
-    probing = cost.probes * (setup + trial.ranks * PROBE_STEPS * step)
-    if cost.is_omitted:
-        return probing
     training = step * _count_steps(cost, is_search=is_search)
     evaluating = evaluation * count_evaluations(cost, is_search=is_search)
-    return probing + setup + training + evaluating
+    return setup + training + evaluating
 
 
 def _count_steps(cost: plan.TrialCost, *, is_search: bool) -> float:
@@ -179,13 +177,11 @@ def split_trial(
     is_search: bool = False,
     shares_ranks: bool = False,
 ) -> Duration:
-    """Return the duration on MPI of a trial whose cost is known, without probes.
+    """Return the duration on MPI of a trial whose cost is known.
 
-    With `shares_ranks`, it needs no launch, although `cost.trial` would.
+    With `shares_ranks`, it needs no launch.
     """
-    trial = cost.trained
-    if cost.is_omitted:
-        return Duration()
+    trial = cost.trial
     if can_time(trial):
         gradient, evaluation, _ = _time_problem(_isolate_problem(trial).to_json())
     else:
@@ -194,7 +190,7 @@ def split_trial(
         evaluation = gradient * _count_evaluation_gradients(trial, problem)
     cores = _count_cores(trial, machine)
 
-    training = (cost.seconds or 0.0) - cost.probe_seconds - cost.setup_seconds
+    training = (cost.seconds or 0.0) - cost.setup_seconds
     steps = _count_steps(cost, is_search=is_search)
     computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
     training = min(max(training, computing / cores), trial.budget.seconds or math.inf)
@@ -208,14 +204,6 @@ def split_trial(
     evaluating = evaluation * count_evaluations(cost, is_search=is_search)
     evaluating /= min(cores, evaluators)
     return Duration(setup, training, evaluating + _estimate_averaging(cost, machine))
-
-
-def split_probes(cost: plan.TrialCost, machine: Machine) -> Duration:
-    """Return the duration of the probes that choose a trial's form."""
-    if not cost.probes:
-        return Duration()
-    training = cost.probe_seconds - cost.probes * cost.setup_seconds
-    return Duration(cost.probes * _estimate_setup(cost, machine), training)
 
 
 def _count_cores(trial: Trial, machine: Machine) -> float:
@@ -232,7 +220,6 @@ def _estimate_setup(
     """Return the seconds in which a trial's ranks are launched and set up."""
     trial = cost.trial
     ranks_per_core = trial.mpi_ranks / _count_cores(trial, machine)
-    shares_ranks |= identify_series(trial, machine) is not None
     is_launched = not (shares_ranks or environment.is_rank())
     if environment.is_rank():  # it may be bound, and then sees only its own cores
         ranks_per_core = 1.0
@@ -266,9 +253,8 @@ def _estimate_averaging(cost: plan.TrialCost, machine: Machine) -> float:
 def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
     """Return the points of a trial's loss curve, and of its search for the target."""
     trial = cost.trial
-    has_target = trial.measure.has_target or "target" in trial.origins  # or it will
     points = cost.evaluation.intervals(trial.measure) + 1
-    bisections = cost.evaluation.bisections if has_target else 0
+    bisections = cost.evaluation.bisections if trial.measure.has_target else 0
     if cost.snapshots and cost.snapshots.kept:  # a point needs a snapshot or the end
         points = min(points, cost.snapshots.kept + 1)
         bisections = min(bisections, cost.snapshots.kept + 1 - points)

@@ -259,7 +259,9 @@ class Race:
     def attempt(self, side: Side, arm: Arm, number: int, limit: float) -> Stage[None]:
         """Run an arm on the seed with an index, for about `limit` seconds."""
         trial = self.build_trial(arm, number, limit)
-        (run,) = yield Batch(Purpose.RACE, [trial])
+        pace = self._paces.get(arm.form, arm.form.pace)
+        predicted = Run(samples=arm.form.samples, pace=pace)
+        (run,) = yield Batch(Purpose.RACE, [trial], predictions=[predicted])
         if not run.failure:
             self.record(arm, number, trial, run)
             return

@@ -38,7 +38,7 @@ class Batch(NamedTuple):
 
     The report shows only those of `Purpose.ANSWER`, and names the `omitted` rows. The
     `notes` tell the user what the plan has chosen. The runs of a batch that `is_last`
-    are not needed.
+    are not needed. A race gives its `predictions` of the runs, for a forecast.
     """
 
     purpose: Purpose
@@ -46,6 +46,7 @@ class Batch(NamedTuple):
     omitted: Sequence[Omitted] = ()
     notes: Sequence[str] = ()
     is_last: bool = False
+    predictions: "Sequence[Run]" = ()
 
 
 class Run(NamedTuple):
@@ -134,9 +135,13 @@ def together(stages: Iterable[Stage[Result]]) -> Stage[list[Result]]:
         (purpose,) = {batch.purpose for batch in batches.values()}
         trials: list[Trial] = []
         notes: list[str] = []
+        predictions: list[Run] = []
         for batch in batches.values():
             trials += batch.trials
             notes += batch.notes
-        runs = iter((yield Batch(purpose, trials, notes=notes)))
+            predictions += batch.predictions
+        runs = iter(
+            (yield Batch(purpose, trials, notes=notes, predictions=predictions))
+        )
         for key, batch in batches.items():
             replies[key] = [next(runs) for _ in batch.trials]

@@ -13,6 +13,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.applied_settings import HEADINGS, NOTES, describe_applied
+from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
@@ -36,7 +37,6 @@ from dsgd_bench.cli.study_input import (
     warn_about_mpi_bugs,
 )
 from dsgd_bench.config import naming
-from dsgd_bench.config.cells import problem_parts, resolve
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -45,7 +45,6 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import list_open_keys
 from dsgd_bench.study import durations, plan
-from dsgd_bench.study.gpu_memory import name_row
 from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:
@@ -54,8 +53,8 @@ if TYPE_CHECKING:
     from dsgd_bench.cli.sweep_costs import Summary
 
 DESCRIPTION = """\
-Validate a study and print its estimated duration and memory use. For a long
-sweep of a workload, also print a cheaper command. Nothing is run."""
+Validate a study and print its estimated duration and memory use. The cost of
+a race is a range, from its fewest seeds to its limit. Nothing is run."""
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -69,7 +68,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--confirm",
         action="store_true",
-        help="include the trials of --confirm in the cost of a workload's sweep",
+        help="include the runs of --confirm in the cost",
     )
     command.add_argument(
         "--verbose",
@@ -82,20 +81,19 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
-    from dsgd_bench.cli import command_pilot, sweep_costs
+    from dsgd_bench.cli import sweep_costs
     from dsgd_bench.study import allocation, preparation
+    from dsgd_bench.study.experiments import is_workload
     from dsgd_bench.study.plan import capacity_warnings
 
     study, machine = read_study_and_machine(arguments)
     if not allocation.batch_allocation(machine):
         allocation.check_ranks_per_node(study, machine)
-    setup = command_pilot.choose_setup(study, arguments, machine)
-    summary = sweep_costs.summarize(study, arguments, setup)
-    if summary and sweep_costs.emulates_gpu_gradients(study, machine):
-        study = _move_to_gpus(study)
-    print_plan(
-        study, machine, arguments.pilot_seconds, summary, verbose=arguments.verbose
-    )
+    planned = study
+    if is_workload(study) and sweep_costs.uses_gpus(study, machine):
+        planned = _move_to_gpus(study)
+    summary = sweep_costs.summarize(planned, machine, confirms=arguments.confirm)
+    print_plan(planned, machine, summary, verbose=arguments.verbose)
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
@@ -105,9 +103,14 @@ def execute(arguments: argparse.Namespace) -> int:
 
 def _move_to_gpus(study: Study) -> Study:
     """Return a study as it runs without ``--gradient-time``, but with that time."""
+    plain = min(study.trials, key=lambda trial: bool(trial.cell.table))
+    is_emulated = plain.compute.mode == "emulated" and not plain.compute.parameters
+    is_sweep = bool(plain.origins) and plain.network is None
+    if not (is_sweep and is_emulated) or "device" in study.tables.get("compute", {}):
+        return study
     trials = []
     for trial in study.trials:
-        compute = structs.replace(trial.compute, device="cuda")
+        compute = structs.replace(trial.compute, mode="measured", device="cuda")
         trials.append(structs.replace(trial, compute=compute))
     return structs.replace(study, trials=tuple(trials))
 
@@ -170,17 +173,17 @@ def _describe_exclusions(study: Study) -> Iterator[str]:
 def print_plan(
     study: Study,
     machine: Machine | None = None,
-    pilot_seconds: float | None = 0.0,
     summary: Summary | None = None,
     *,
     verbose: bool = True,
 ) -> None:
     """Print the estimated cost of a study, with a table of its trials if `verbose`."""
-    from dsgd_bench.study.submission import submit
+    from dsgd_bench.study.submission import gpu_estimate
 
-    main, pilots = split_alternatives(study.trials)
+    main, pilots = split_alternatives(summary.trials if summary else study.trials)
     study = structs.replace(study, trials=(*main, *pilots))
-    costs = _time_gradients(submit.estimate_job_costs(study, machine), machine)
+    costs = list(map(gpu_estimate.add_duration, plan.estimate_costs(study, machine)))
+    costs = _time_gradients(costs, machine)
     count = f"study {study.name}: {pluralize(len(main), 'trial')}"
     if pilots:
         count += f" and {len(pilots)} of other forms in a pilot"
@@ -189,12 +192,10 @@ def print_plan(
     if any(cost.memory for cost in costs):
         lines = [f"{count}; nothing was simulated", _describe_simulation_memory(costs)]
     elif summary:
-        total = _format_total(summary.seconds, summary.pilot_seconds)
-        lines = [f"{count}, estimated duration {total}; nothing was run"]
+        lines = [f"{count}, estimated duration {summary.duration}; nothing was run"]
         lines += [*summary.lines, *_describe_rank_memory(costs)]
     else:
-        lines = _describe_duration(count, costs, pilot_seconds)
-        lines += _describe_rank_memory(costs)
+        lines = [_describe_duration(count, costs), *_describe_rank_memory(costs)]
 
     console = create_console()
     for line in (*lines, *_list_notes(study, costs)):
@@ -204,7 +205,7 @@ def print_plan(
         return
     print_unwrapped(console, _plan_table(costs))
     if any(trial.origins for trial in study.trials):
-        print_unwrapped(console, _settings_table(study, costs))
+        print_unwrapped(console, _settings_table(costs))
         console.print(" ".join(NOTES))
 
 
@@ -241,7 +242,8 @@ def _describe_rank_memory(costs: Sequence[plan.TrialCost]) -> list[str]:
     lines = [f"host memory per rank: at most {on_host}, including snapshots"]
     peaks: dict[str, int] = {}
     for cost in costs:
-        name = name_row(cost.trial)
+        kind = cost.trial.algorithm.kind
+        name = name_kind(ALGORITHMS[kind].form_of or kind)
         peaks[name] = max(peaks.get(name, 0), cost.gpu_memory)
     if any(peaks.values()):
         rows = [f"{name} {format_size(peaks[name])}" for name in sorted(peaks)]
@@ -249,30 +251,16 @@ def _describe_rank_memory(costs: Sequence[plan.TrialCost]) -> list[str]:
     return lines
 
 
-def _describe_duration(
-    count: str, costs: Sequence[plan.TrialCost], pilot_seconds: float | None
-) -> list[str]:
-    """Return the first lines of a plan for MPI; `count` names its trials."""
-    known = [cost.seconds for cost in costs if cost.seconds is not None]
-    seconds = sum(known) + rounds.estimate_seconds((c.trial, c.seconds) for c in costs)
+def _describe_duration(count: str, costs: Sequence[plan.TrialCost]) -> str:
+    """Return the first line of a plan for MPI; `count` names its trials."""
     total = "unknown"
-    if len(known) == len(costs) and pilot_seconds is not None:
-        total = _format_total(seconds + pilot_seconds, pilot_seconds)
-    used = [(c.trial, (c.seconds or 0) * c.trial.mpi_ranks) for c in costs]
-    core_hours = (sum(x for _, x in used) + rounds.estimate_seconds(used)) / 3600
-    if len(known) == len(costs):
-        total += f", {core_hours:.2f} rank-hours"
-    advice = advise_probes([cost.trial for cost in costs], seconds)
-    return [f"{count}, estimated duration {total}; nothing was run", *advice]
-
-
-def _format_total(seconds: float | None, pilot_seconds: float | None) -> str:
-    if seconds is None:
-        return "unknown"
-    text = format_duration(seconds)
-    if pilot_seconds:
-        text += f" with a pilot of {format_duration(pilot_seconds)}"
-    return text
+    if all(cost.seconds is not None for cost in costs):
+        timed = [(cost.trial, cost.seconds or 0.0) for cost in costs]
+        seconds = sum(x for _, x in timed) + rounds.estimate_seconds(timed)
+        used = [(trial, x * trial.mpi_ranks) for trial, x in timed]
+        hours = (sum(x for _, x in used) + rounds.estimate_seconds(used)) / 3600
+        total = f"{format_duration(seconds)}, {hours:.2f} rank-hours"
+    return f"{count}, estimated duration {total}; nothing was run"
 
 
 def _time_gradients(
@@ -336,24 +324,18 @@ def _plan_table(costs: Sequence[plan.TrialCost]) -> Table:
     return table
 
 
-def _settings_table(study: Study, costs: Sequence[plan.TrialCost]) -> Table:
+def _settings_table(costs: Sequence[plan.TrialCost]) -> Table:
     """Return the applied settings and their sources; slowdowns mostly share a line."""
     table = create_table(title="applied settings", title_justify="left")
     for heading in ("algorithm", "ranks", *HEADINGS.values()):
         table.add_column(heading)
-    pending = list(map(resolve.list_for_pilot, problem_parts.split_study(study)))
     lines = []
-    forms = [
-        replace(cost, trial=form)
-        for cost in costs
-        for form in open_forms.unfold([cost.trial])
-    ]
-    for (label, _, ranks, _, sweep_label), (first, *_) in _group_rows(forms):
+    for (label, _, ranks, _, sweep_label), (first, *_) in _group_rows(costs):
         trial = first.trial
         applied = describe_applied(trial, ALGORITHMS[trial.algorithm.kind])
-        for name, key in resolve.KEYS.items():
-            if key in pending[trial.cell.problem] and trial.origins[name] != "written":
-                applied[name] = "not yet chosen (pilot)"
+        for name in applied:
+            if trial.origins[name] in ("pilot", "race"):  # the forecast has invented it
+                applied[name] = f"not yet chosen ({trial.origins[name]})"
         algorithm = f"{label}, {sweep_label}" if sweep_label else label
         lines.append((algorithm, ranks, *applied.values()))
     for line in sorted(set(lines)):
@@ -374,7 +356,7 @@ def _group_rows(
     for cost, trial_factors in zip(costs, factors, strict=True):
         trial = cost.trial
         key = (
-            naming.planned_label(trial),
+            naming.algorithm_label(trial),
             naming.slowdown_label(trial),
             trial.mpi_ranks,
             cost.model_bytes,
@@ -410,7 +392,7 @@ def _describe_evaluation(cost: plan.TrialCost, points: int) -> str:
             held = min(extent.sample, cost.held)
             used += f" samples and {held:,} of {cost.held:,} validation"
         return f"{curve}, on {used} samples; set measure.sample = 0 for exact losses"
-    if not extent.sample:
+    if not 0 < extent.sample < cost.samples:
         return (
             f"{curve}, on all {cost.samples:,} training samples and {cost.held:,}"
             " held-out samples"

@@ -1,0 +1,87 @@
+"""The estimated durations of a plan's batches."""
+
+from collections.abc import Hashable, Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.study import durations, plan
+from dsgd_bench.study.durations import Duration
+from dsgd_bench.study.ranks.series import identify_series
+from dsgd_bench.sweep.stages import Batch, Purpose
+from dsgd_bench.trial import gradient_time
+
+ASSUMED_SECONDS = 0.1
+"""The gradient time if planning cannot measure it, as on a GPU."""
+
+
+class TimedRun(NamedTuple):
+    """A run on MPI with its estimated duration."""
+
+    purpose: Purpose
+    trial: Trial
+    duration: Duration
+
+
+class RunCosts:
+    """The costs of a study's runs, whose gradients all have a time."""
+
+    def __init__(self, study: Study, machine: Machine) -> None:
+        self.machine = machine
+        self._seed = study.trials[0].seed - study.trials[0].repeat
+        # A condition's table may have its own gradient time.
+        self._plain = min(study.trials, key=lambda trial: bool(trial.cell.table))
+        self._costs: dict[str, plan.TrialCost] = {}
+
+    def find_gradient_seconds(self) -> float | None:
+        """Return the given or the timed seconds of a gradient; None if unknown."""
+        return _find_seconds(self._plain)
+
+    def estimate(self, trial: Trial) -> plan.TrialCost:
+        """Return the cost of a trial on the study's first seed."""
+        # Another seed would build the problem again, and cost the same.
+        trial = structs.replace(trial, seed=self._seed, repeat=0)
+        key = trial.to_json()
+        if key not in self._costs:
+            if not gradient_time.mean_seconds(trial.compute):
+                plain = self.find_gradient_seconds() or ASSUMED_SECONDS
+                scaled = plain * trial.rank_batch / self._plain.rank_batch
+                seconds = _find_seconds(trial) or scaled
+                trial = durations.with_gradient_seconds(trial, seconds)
+            self._costs[key] = plan.estimate_cost(trial, machine=self.machine)
+        return self._costs[key]
+
+    def time_on_mpi(self, batches: Sequence[Batch]) -> list[TimedRun]:
+        """Return the runs of some batches; the first of each series has its launch."""
+        runs = []
+        launched: set[Hashable] = set()
+        for batch in batches:
+            is_planned = batch.purpose is not Purpose.ANSWER
+            for trial in batch.trials:
+                series = identify_series(trial, self.machine, is_planned=is_planned)
+                duration = durations.split_trial(
+                    self.estimate(trial), self.machine, shares_ranks=series in launched
+                )
+                runs.append(TimedRun(batch.purpose, trial, duration))
+                if series is not None:
+                    launched.add(series)
+        return runs
+
+    def time_simulation(self, batches: Sequence[Batch], processes: int) -> float | None:
+        """Return the seconds in which some processes simulate the batches, if known."""
+        total = 0.0
+        for batch in batches:
+            trials = [self.estimate(trial).trial for trial in batch.trials]
+            estimates = durations.estimate_trials(trials, self.machine)
+            if None in estimates:
+                return None
+            total += sum(filter(None, estimates)) / min(processes, len(trials))
+        return total
+
+
+def _find_seconds(trial: Trial) -> float | None:
+    if seconds := gradient_time.mean_seconds(trial.compute):
+        return seconds / trial.compute.accumulation
+    return durations.estimate_gradient(trial) if durations.can_time(trial) else None
