@@ -135,7 +135,7 @@ def test_the_standard_benchmark_takes_the_batch_and_advises_for_the_optimizer():
 def test_a_sweep_runs_undisturbed_on_its_largest_size(options, sizes, conditions):
     study = read_command(f"--gradient-time 4ms {options}")
     site = preparation.Site(Machine(), "network")
-    trials = preparation.prepare_study(study, site, lambda study, _: study).trials
+    trials = preparation.prepare_study(study, site).trials
     assert {trial.mpi_ranks for trial in trials} == sizes
     assert len({repr(trial.slowdown) for trial in trials}) == conditions
     assert "independent" in {trial.algorithm.kind for trial in trials}
