@@ -7,10 +7,10 @@ their group and are counted.
 
 import dataclasses
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
-from statistics import fmean
+from statistics import fmean, geometric_mean
 from typing import TYPE_CHECKING, TypeVar
 
 import numpy as np
@@ -49,6 +49,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.host.provenance_lookup import count_nodes
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
+from dsgd_bench.spec.cell import MISS_FACTOR
 
 if TYPE_CHECKING:
     from dsgd_bench.spec.trial import Trial
@@ -97,6 +98,21 @@ class RunGroup:
         return trial.tuning if trial.is_near_search else None
 
     @property
+    def is_tuned(self) -> bool:
+        """Whether a search or a race chose the learning rate."""
+        return bool(self.tuning) or self.first.trial.origins.get("rate") == "race"
+
+    @property
+    def is_raced(self) -> bool:
+        """Whether the runs are a row of a race."""
+        return all(run.trial.is_raced for run in self.runs)
+
+    @property
+    def misses(self) -> int:
+        """Number of runs that exhausted their budget or diverged before the target."""
+        return sum(map(missed_target, self.runs))
+
+    @property
     def reached(self) -> int:
         """Number of runs that met the target."""
         return sum(run.reached for run in self.runs)
@@ -113,15 +129,46 @@ class RunGroup:
 
     @property
     def time_to_target(self) -> Estimate | None:
-        """The median in seconds, with misses as infinite; None if no run met it."""
+        """The median in seconds, with misses as infinite; None if no run met it.
+
+        For a row of a race, it is the geometric mean of `count_raced_seconds`.
+        """
+        if self.is_raced and self.times and min(self.times) > 0:
+            return _average(self.values(self.count_raced_seconds))
         times = map(censored_time_to_target, self.runs)
         ends = [time.seconds for time in times if time and not time.done]
         return censored_estimate(self.times, ends)
 
     @property
     def time_per_epoch(self) -> Estimate | None:
-        """The median in seconds over all runs that took steps."""
-        return estimate(self.values(per_epoch))
+        """The median in seconds over all runs that took steps, or a race's mean."""
+        times = self.values(per_epoch)
+        if self.is_raced and times and not self.first.trial.target:
+            return _average(times)
+        return estimate(times)
+
+    def count_raced_seconds(self, run: RunMetrics) -> float | None:
+        """Return the time of one of the runs; a miss counts by `MISS_FACTOR`."""
+        if not run.trial.target:
+            return run.times.per_epoch
+        if not missed_target(run):
+            return run.target.seconds
+        return MISS_FACTOR * self.find_allowed_seconds(run) or None
+
+    def find_allowed_seconds(self, run: RunMetrics) -> float:
+        """Return the time that a run's budget allowed, even if it diverged earlier."""
+        end = run.quality.curve[-1][0] if run.quality.curve else 0.0
+        budget = run.trial.budget
+        if run.status != "diverged" or budget is None:
+            return end
+        throughput = self.median(lambda run: run.times.samples_per_second) or inf
+        limits = (
+            budget.seconds,
+            (budget.samples or 0) / throughput,
+            (budget.epochs or 0) * (self.median(per_epoch) or 0.0),
+            (budget.steps or 0) * (self.median(lambda run: run.times.per_step) or 0.0),
+        )
+        return min(filter(None, limits), default=end)
 
     @property
     def shares(self) -> dict[str, float]:
@@ -175,6 +222,13 @@ class RunGroup:
     def maximum(self, metric: Metric) -> float | None:
         """Return the maximum of a metric over the runs that have it."""
         return max(self.values(metric), default=None)
+
+
+def _average(times: Sequence[float]) -> Estimate:
+    """Return the geometric mean, with the range of the times."""
+    low, high = min(times), max(times)
+    mean = min(max(geometric_mean(times), low), high)  # despite rounding
+    return Estimate(mean, low, high, len(times), None)
 
 
 def pair_by_repeat(
@@ -305,10 +359,11 @@ def trial_info(
     training = None
     if algorithm and (trial.origins or trial.problem.settings.get("workload")):
         training = find_training(trial, algorithm)
+    configuration = replace(trial, seed=0, repeat=0, inputs=())
     return TrialInfo(
         study=study,
         id=trial_id(trial),
-        config_id=trial_id(replace(trial, seed=0, repeat=0, inputs=())),
+        config_id=trial_id(labels.without_raced_budget(configuration)),
         factors=factors,
         algorithm=trial.algorithm.kind,
         label=labels.algorithm_label(trial),
@@ -329,6 +384,7 @@ def trial_info(
         cell=trial.cell,
         applied=describe_applied(trial, algorithm) if algorithm else {},
         training=training,
+        budget=trial.budget.in_samples(trial.problem, trial.mpi_ranks),
         ranks_per_worker=trial.ranks_per_worker,
         nodes=trial.planned_nodes,
     )

@@ -36,6 +36,8 @@ def describe_applied(trial: Trial, algorithm: Algorithm) -> dict[str, str]:
         "target": labels.target_label(trial.measure) or "none",
     }
     origins: dict[str, str] = dict(trial.origins)
+    if origins.get("budget") == "race":
+        values["budget"] = "chosen for each seed"
     if origins.get("rate") == "searched" and trial.tuning is None:
         origins["rate"] = "searched with other settings"
     elif origins.get("rate") == "formula" and trial.tuning is None:

@@ -17,6 +17,8 @@ def list_missing_forms(configs: Sequence[ConfigSummary]) -> list[str]:
     condition = configs[0].trial
     trials = [config.trial for config in configs if config.trial.is_all_reduce]
     choices = [trial.choice for trial in trials if trial.choice and trial.choice.role]
+    if has_probed_forms(configs):
+        return []
     if choices:  # the probes have predicted every form, also those that did not train
         is_plain = all(choice.accumulations == [1] for choice in choices)
         return ["with accumulation"] if is_plain and condition.has_random_delays else []
@@ -34,6 +36,12 @@ def list_missing_forms(configs: Sequence[ConfigSummary]) -> list[str]:
     if has_slow_links:  # `[forms]` may have predicted or probed that these gain nothing
         has_run["with 16 bits and accumulation"] = any(map(_suits_slow_links, trials))
     return [form for form, ran in has_run.items() if not ran]
+
+
+def has_probed_forms(configs: Sequence[ConfigSummary]) -> bool:
+    """Return whether probes have chosen among the forms of all-reduce."""
+    cells = [config.trial.cell for config in configs if config.trial.is_all_reduce]
+    return any(cell.role and cell.row for cell in cells)
 
 
 def _suits_slow_links(trial: TrialInfo) -> bool:

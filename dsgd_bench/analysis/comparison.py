@@ -176,16 +176,21 @@ class ConfigSummary:
 
     @property
     def has_searched_rate(self) -> bool:
-        """Whether tuning or ``--contenders`` has searched its learning rate."""
-        if self.group.tuning:
+        """Whether tuning, a race or 0.13.0's contenders have searched its rate."""
+        if self.group.is_tuned:
             return True
         search = self.trial.choice.search if self.trial.choice else None
         return search is not None and not search.failure
 
     @property
+    def is_leader(self) -> bool:
+        """Whether it is one of the two rows that give the result of a race."""
+        return self.group.is_raced and self.trial.cell.role == "leader"
+
+    @property
     def is_unstable(self) -> bool:
-        """Whether it has a median time to target although a run diverged."""
-        has_diverged = self.group.statuses["diverged"] > 0
+        """Whether it has a median time although a run diverged, outside a race."""
+        has_diverged = self.group.statuses["diverged"] > 0 and not self.group.is_raced
         return has_diverged and _median_time_to_target(self.group) < inf
 
     @property
@@ -253,7 +258,9 @@ def compare_configs(groups: Sequence[RunGroup]) -> list[ConfigSummary]:
         )
 
     conditions = split_by_condition(sorted(summaries, key=sort_key)).values()
-    shared = [config for members in conditions for config in share_seeds(members)]
+    shared: list[ConfigSummary] = []
+    for members in conditions:  # a challenger's few seeds must not limit the leaders
+        shared += members if any(x.is_leader for x in members) else share_seeds(members)
     return sorted(shared, key=sort_key)
 
 
@@ -308,11 +315,13 @@ def _references(groups: Sequence[RunGroup]) -> list[RunGroup]:
     """Return the reference algorithm's configurations with the smallest groups.
 
     A benchmark that predicts hours has none, because throughput does not rank its rows.
+    Nor has a race, which has its own test, and cuts the runs of its challengers short.
     """
     candidates = [
         group
         for group in groups
         if group.first.trial.is_reference and not has_hours(group.first.trial)
+        if not group.is_raced
     ]
     candidates = [group for group in candidates if _recovers_best(group, candidates)]
     return [
@@ -381,7 +390,8 @@ def _algorithm_label(
     keys = [key for key in varying if key.startswith(LABEL_PREFIXES)]
     parts = [trial.label, labels.format_settings(trial.fixed_factors, keys)]
     if group.tuning is None:
-        parts.append(UNTUNED if any(other.tuning for other in groups) else "")
+        is_exception = not group.is_tuned and any(other.tuning for other in groups)
+        parts.append(UNTUNED if is_exception else "")
     elif len(_tuned_variants(group, groups, ignore=())) > 1:
         parts.append(labels.format_settings(trial.factors, list(group.tuning.chosen)))
     return ", ".join(filter(None, parts))

@@ -1,12 +1,11 @@
-"""Confirmation of a lead: the first seeds choose a pair, and only new seeds test it.
+"""The confirmations of releases 0.10.0 to 0.13.0, which their folders still report.
 
-The pair is a rival and a form of all-reduce. A rival that leads is the fastest row, and
-any other member is the best of its side on average. The two-sided test sees none of the
-runs that chose them, so it is one comparison, whatever the number of rows. The folder's
-`command_record` stores each confirmation.
+The first seeds chose a rival and a form of all-reduce, and only new seeds tested them.
+The two-sided test sees none of the runs that chose the pair, so it is one comparison,
+whatever the number of rows. The folder's `command_record` stores each confirmation.
 
 A row that the choice has passed over counts again once it has at least seven runs, and
-a row that was added later counts at once. A new pair is tested if such a row beats the
+a row that was added later counts at once. The pair is displaced if such a row beats the
 faster member clearly or on every shared seed, or beats the slower member of its own
 side on every shared seed. The answer then still states the earlier result.
 """
@@ -23,7 +22,6 @@ from dsgd_bench.analysis.comparison import (
     share_seeds,
     split_by_condition,
 )
-from dsgd_bench.analysis.expected_times import ExpectedSamples, choose_best_on_average
 from dsgd_bench.analysis.leader import Lead, measure_lead, paired_speedup
 from dsgd_bench.analysis.stats.alpha_spending import unanimous_pairs
 from dsgd_bench.analysis.ties import find_closeness, is_due_to_shared_cores
@@ -130,38 +128,16 @@ class Confirmation:
         }
 
 
-def choose_pair(
-    configs: Sequence[ConfigSummary],
-    earlier: Sequence[Confirmation] = (),
-    expected: Mapping[str, ExpectedSamples] | None = None,
-    *,
-    tests_all: bool = False,
-) -> Pair | None:
-    """Return the pair that a new confirmation would test in a condition.
-
-    There is none if an `earlier` confirmation has tested it. A side must lead, unless
-    the command `tests_all` conditions, or the rows are those of ``--contenders``. See
-    `choose_best_on_average` for `expected`.
-    """
+def has_untested_lead(
+    configs: Sequence[ConfigSummary], earlier: Sequence[Confirmation]
+) -> bool:
+    """Return whether a side leads in a few runs, which ``--confirm`` could test."""
     first = _find_first_rows(configs)
     if first is None or find_standing(configs, earlier):
-        return None
-    rivals, forms = _split_sides(configs)
-    tests_all |= any(x.trial.choice and x.trial.choice.role for x in configs)
-    if tests_all or _leads(first.baseline, first.leader):
-        rival = choose_best_on_average(rivals, expected or {})
-    elif _leads(first.leader, first.baseline):
-        rival = first.leader
-    else:
-        return None
-    own = [x for x in earlier if x.leader.trial.config_id == rival.trial.config_id]
-    if not all(confirmation.is_superseded for confirmation in own):
-        return None
-    tested = {confirmation.baseline.trial.config_id for confirmation in own}
-    untested = [form for form in forms if form.trial.config_id not in tested]
-    if not untested:
-        return None
-    return Pair(rival, choose_best_on_average(untested, expected or {}))
+        return False
+    if len(first.leader.compared.runs) > NEW_SEEDS:
+        return False
+    return _leads(first.leader, first.baseline) or _leads(first.baseline, first.leader)
 
 
 def _split_sides(

@@ -19,7 +19,7 @@ from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.input_file import short_hashes
 from dsgd_bench.spec.own_batch import list_replaced_keys
 from dsgd_bench.spec.schema import format_exact
-from dsgd_bench.spec.trial import SlowdownSpec
+from dsgd_bench.spec.trial import BudgetSpec, SlowdownSpec
 
 if TYPE_CHECKING:
     from dsgd_bench.analysis.metrics.run_record import TrialInfo
@@ -123,6 +123,13 @@ def target_label(
     return " or ".join(parts) or None
 
 
+def without_raced_budget(trial: "Trial") -> "Trial":
+    """Return a trial without the budget that a race has chosen for its seed."""
+    if trial.origins.get("budget") != "race":
+        return trial
+    return replace(trial, budget=BudgetSpec())
+
+
 def config_settings(trial: "Trial") -> dict[str, Any]:
     """Return every setting except seed and repeat: ``{"problem.batch": 32, ...}``.
 
@@ -131,7 +138,7 @@ def config_settings(trial: "Trial") -> dict[str, Any]:
     """
     kept = ("ranks", "algorithm.", *(f"problem.{k}" for k in trial.problem.settings))
     is_named = trial.cell.table == "conditions"
-    complete = with_first_paths(with_defaults(trial))
+    complete = with_first_paths(with_defaults(without_raced_budget(trial)))
     return (
         {
             name: _hashable(value)

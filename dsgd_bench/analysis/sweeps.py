@@ -69,7 +69,16 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
 
 
 def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:
-    return len({config.name for config in sweep if config.group.tuning is None}) > 1
+    return (
+        len(
+            {
+                config.name
+                for config in sweep
+                if not config.group.is_raced and config.group.tuning is None
+            }
+        )
+        > 1
+    )
 
 
 def _compare(

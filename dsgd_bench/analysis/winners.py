@@ -34,7 +34,7 @@ def median_seconds(summary: ConfigSummary) -> float:
 
     It is taken over the seeds that the condition's rows share. Runs that missed the
     target count as infinite. The result is also infinite if any run failed in a way
-    that leaves its time unknown.
+    that leaves its time unknown. A race has its own rule; see `RunGroup`.
     """
     group = summary.compared
     if group.first.trial.target:

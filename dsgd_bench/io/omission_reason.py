@@ -51,6 +51,11 @@ class OmissionReason(str):
             seconds = float(found[1]) if found else 0.0
             return cls._combine(stored, _Data(stored.partition(":")[0], seconds))
 
+    @property
+    def detail(self) -> str:
+        """The sentence without its cause."""
+        return self.partition(": ")[2]
+
     def reword(self, sentence: str) -> Self:
         """Return the same data with another sentence."""
         return self._combine(sentence, _Data(self.cause, self.round_seconds))
@@ -69,6 +74,9 @@ class OmissionReason(str):
 
 FAILURE_CAUSE = "failure"
 """The cause of a rival that has never finished a run."""
+
+CLEARLY_FASTER = "is clearly faster"
+"""The end of the reason for a form that loses to its row's other group size."""
 
 IDLE_LINKS = OmissionReason.create("pilot", "the model does not load the links")
 """The reason for a form for large messages that probes show to be needless."""

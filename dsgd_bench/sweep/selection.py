@@ -9,7 +9,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.config.cells.forms import MIN_LOADED_RATIO
-from dsgd_bench.io.omission_reason import IDLE_LINKS
+from dsgd_bench.io.omission_reason import CLEARLY_FASTER, IDLE_LINKS
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.sweep.forms import Form, group_by, sort_by_time
 from dsgd_bench.sweep.stages import Omitted
@@ -49,7 +49,7 @@ def select_rows(forms: Sequence[Form]) -> Selection:
                 if faster.trial.cell.is_per_node
                 else "a worker per rank"
             )
-            detail = f"probes predict that {name} is clearly faster"
+            detail = f"probes predict that {name} {CLEARLY_FASTER}"
             selection.omitted.append(form.omit(detail))
         else:
             selection.forms.append(form)

@@ -111,6 +111,7 @@ def find_doubts(
     `configs` are sorted by time. See `ranking.decide_conditions` for the others.
     """
     ranked = [config for config in list_contenders(configs) if config.has_result]
+    ranked = [config for config in ranked if config.is_leader] or ranked
     seconds = median_seconds(ranked[0]) if ranked else inf
     # A handicap of the winner cannot have caused its lead.
     rivals = ranked if no_winner else [x for x in ranked if x.name != ranked[0].name]
@@ -187,7 +188,9 @@ def find_unresolved(
         trial = config.trial
         if not config.has_result:
             reason = DoubtKind.FAILED
-        elif trial.algorithm not in stable and not trial.tuning:
+        elif config.group.is_raced:  # a run that diverged has only lost its seed
+            continue
+        elif trial.algorithm not in stable and not config.has_searched_rate:
             reason = DoubtKind.DIVERGED  # a lower learning rate might win
         elif config is best_all_reduce and config.is_unstable:
             reason = DoubtKind.UNSTABLE

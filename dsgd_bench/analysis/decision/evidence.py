@@ -5,7 +5,7 @@ from dataclasses import replace
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.confirmation import NEW_SEEDS, choose_pair
+from dsgd_bench.analysis.confirmation import NEW_SEEDS, has_untested_lead
 from dsgd_bench.analysis.decision.estimate import (
     RowTime,
     SpeedupEstimate,
@@ -26,10 +26,6 @@ from dsgd_bench.analysis.winners import (
     median_seconds,
     speedup_bound,
 )
-
-MIN_SAMPLE_RATIO, MAX_SAMPLE_RATIO = 1.0, 1.5
-"""The usual range of a rival's samples over all-reduce's. One run outside it is more
-likely to show a lucky seed or a poor learning rate than the algorithm."""
 
 
 def choose_result(
@@ -64,33 +60,7 @@ def choose_result(
         return replace(result, outcome=Outcome.UNRELIABLE, leader=None)
     if result.outcome in (Outcome.AHEAD, Outcome.TOO_CLOSE):
         result = _add_remedy(result, verdict, can_confirm=can_confirm)
-    if _is_single_workload_run(result):
-        result = replace(result, is_provisional=True)
-        if not _has_credible_samples(result):
-            result = replace(result, outcome=Outcome.NO_WINNER, leader=None)
     return result
-
-
-def _is_single_workload_run(result: Result) -> bool:
-    """Return whether one run of a user's model compares a rival with all-reduce."""
-    rival, baseline = result.rival, result.baseline
-    if not (rival and baseline and result.is_over_all_reduce):
-        return False
-    if not (rival.trial.target and rival.trial.factors.get("problem.workload")):
-        return False
-    shared_seeds = rival.group.seeds & baseline.group.seeds
-    return result.basis is Basis.RUNS and len(shared_seeds) == 1
-
-
-def _has_credible_samples(result: Result) -> bool:
-    """Return whether the rival's rate was searched, or its samples are as usual."""
-    if result.rival and result.rival.has_searched_rate:
-        return True
-    if result.factors is None:  # one of the two missed the target
-        return False
-    _, sample_ratio = result.factors
-    # The answer prints two decimals, and its reason must hold for the printed ratio.
-    return MIN_SAMPLE_RATIO <= round(sample_ratio, 2) <= MAX_SAMPLE_RATIO
 
 
 def _read_estimate(estimate: SpeedupEstimate) -> Result:
@@ -172,8 +142,7 @@ def _add_remedy(result: Result, verdict: Verdict, *, can_confirm: bool) -> Resul
         return replace(result, remedy=Remedy.CONFIRM)
     if isinstance(verdict.estimate, WithheldEstimate) and verdict.estimate.is_deferred:
         return replace(result, remedy=Remedy.ESTIMATE)
-    pair = choose_pair(verdict.configs, verdict.confirmations) if can_confirm else None
-    if pair and len(pair.leader.compared.runs) <= NEW_SEEDS:
+    if can_confirm and has_untested_lead(verdict.configs, verdict.confirmations):
         return replace(result, remedy=Remedy.CONFIRM)
     is_untried = verdict.needs_estimate and verdict.estimate is None
     if is_untried and list_candidates(verdict.configs):

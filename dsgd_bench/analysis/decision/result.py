@@ -26,6 +26,7 @@ class Basis(StrEnum):
     RUNS = "runs"
     NEW_SEEDS = "new seeds"
     SIMULATED_SEEDS = "simulated seeds"
+    RACE = "race"
 
 
 class Remedy(StrEnum):
@@ -34,6 +35,31 @@ class Remedy(StrEnum):
     CONFIRM = "confirm"
     ESTIMATE = "estimate"
     REPEATS = "repeats"
+
+
+@dataclass(frozen=True)
+class PlainGain:
+    """The speedup of a race's `best` row over plain DDP, on the seeds that both have.
+
+    It `is_bound` if either row missed the target on one of them.
+    """
+
+    plain: ConfigSummary
+    best: ConfigSummary
+    speedup: float
+    seeds: int
+    is_bound: bool
+
+    def record(self) -> dict[str, object]:
+        """Return the speedup as JSON values."""
+        return {
+            "form": self.plain.algorithm,
+            "best_choice": self.best.algorithm,
+            "is_best": self.best is self.plain,
+            "speedup": self.speedup,
+            "seeds": self.seeds,
+            "is_bound": self.is_bound,
+        }
 
 
 @dataclass(frozen=True)
@@ -49,7 +75,8 @@ class Result:
     speedup, interval
         The baseline's time over the rival's, and its 95 % confidence interval.
     is_bound : bool
-        Whether the slower row missed the target, so that `speedup` is only a bound.
+        Whether the slower row missed the target, so that `speedup` is only a bound. In
+        a race, a miss of either row counts.
     seeds : int
         Number of the runs or seeds of the `basis`.
     factors : (float, float) or None
@@ -60,13 +87,11 @@ class Result:
         Number of repeats that `Remedy.REPEATS` needs.
     close_rivals : tuple of ConfigSummary
         The other rivals that take at most 10 % longer than `rival`, fastest first.
-    is_provisional : bool
-        Whether the evidence is one run of a workload, which shows the throughput, but
-        not the samples that other seeds need. If its samples are also implausible, the
-        outcome is `Outcome.NO_WINNER`, and `speedup` is only the ratio in that run.
     untold_speedup : float or None
         If `baseline` was told which ranks are slow, the rival's speedup over the best
         all-reduce that was not. None if there is no such time.
+    plain : PlainGain or None
+        The gain over plain DDP, if a race has timed it.
     """
 
     outcome: Outcome = Outcome.NO_WINNER
@@ -83,8 +108,8 @@ class Result:
     remedy: Remedy | None = None
     repeats: int = 0
     close_rivals: tuple[ConfigSummary, ...] = ()
-    is_provisional: bool = False
     untold_speedup: float | None = None
+    plain: PlainGain | None = None
 
     @property
     def winner(self) -> ConfigSummary | None:
@@ -145,7 +170,7 @@ class Result:
             "remedy": self.remedy,
             "repeats": self.repeats,
             "close_rivals": [config.algorithm for config in self.close_rivals],
-            "is_provisional": self.is_provisional,
+            "is_provisional": False,  # only 0.13.0 had such results
         }
 
 

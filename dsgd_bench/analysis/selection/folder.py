@@ -7,6 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from msgspec import structs
+
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.labels import CONDITION_KEY, OBSOLETE_KEY
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
@@ -78,6 +80,7 @@ class Selection(NamedTuple):
         The values that the command has requested, but that no selected trial has.
     described : mapping of str to TrialInfo
         Each recorded trial by its id, as the latest command that has it describes it.
+        Only the selected trials have a role in a race.
     """
 
     left_out: frozenset[str]
@@ -122,6 +125,9 @@ def select_in_folder(
     folders = {name: place for place, name in ids.items()}
     progress = _read_lists(folder)
     progress |= dict.fromkeys(folders, Progress.STARTED)
+    for name in folders.keys() - runs_by_id.keys():
+        if folders[name].outcome == TrialOutcome.OMITTED:
+            progress[name] = Progress.OMITTED
     progress |= dict.fromkeys(runs_by_id, Progress.ENDED)
 
     def describe(trial: Trial) -> Candidate:
@@ -156,26 +162,58 @@ def select_in_folder(
     revised = list_revised(with_runs) if left_out and with_runs else set()
     named = [*with_runs, *requests][0].omissions if requests else ()
     omissions = remove_fulfilled(named, (known[name] for name in selected))
-    described = {x.trial.id: x.trial for old in requests[::-1] for x in old.candidates}
     return Selection(
         left_out,
         tuple(without_run),
         missing,
         left_out & revised,
         tuple(omissions),
-        described,
+        _describe_latest(requests, selected),
     )
 
 
+def _describe_latest(
+    requests: Sequence[Request], selected: Mapping[str, TrialInfo]
+) -> dict[str, TrialInfo]:
+    """Return `Selection.described`."""
+    described = {x.trial.id: x.trial for old in requests[::-1] for x in old.candidates}
+    for name, trial in described.items():
+        role = selected[name].cell.role if name in selected else ""
+        if role != trial.cell.role:
+            described[name] = replace(
+                trial, cell=structs.replace(trial.cell, role=role)
+            )
+    return described
+
+
 def rename_condition(run: RunMetrics, described: Mapping[str, TrialInfo]) -> RunMetrics:
-    """Return a run with the name that the latest command gives its condition."""
+    """Return a run with its recorded role, and the latest name of its condition."""
     latest, cell = described.get(run.trial.id), run.trial.cell
-    if latest is None or CONDITIONS not in (cell.table, latest.cell.table):
+    if latest is None:
         return run
+    if CONDITIONS not in (cell.table, latest.cell.table):
+        if not (latest.is_raced or run.trial.is_raced):
+            return run
+        return replace(run, trial=replace(run.trial, cell=latest.cell))
     factors = {k: v for k, v in run.trial.factors.items() if k != CONDITION_KEY}
     if CONDITION_KEY in latest.factors:
         factors[CONDITION_KEY] = latest.factors[CONDITION_KEY]
     return replace(run, trial=replace(run.trial, cell=latest.cell, factors=factors))
+
+
+def read_roles(folder: Path, ids: Collection[str]) -> dict[str, TrialInfo]:
+    """Return the raced trials of the latest command that has all of some trials.
+
+    There are none unless the `ids` include all runs of its leaders.
+    """
+    with suppress(TraceError):
+        for command in reversed(command_record.read(folder)):
+            if not command.list_ids().issuperset(ids):
+                continue
+            trials = [trial_info(x, "") for x in command.list_trials() if x.cell.role]
+            is_whole = all(x.id in ids for x in trials if x.cell.role == "leader")
+            return {x.id: x for x in trials if x.is_raced and is_whole}
+    return {}
 
 
 def _select_runs(
@@ -236,6 +274,8 @@ def _select_recorded(folder: Path) -> Selection:
         known.add(info.id)
         if place.outcome in (TrialOutcome.FINISHED, TrialOutcome.FAILED):
             progress = Progress.ENDED
+        elif place.outcome == TrialOutcome.OMITTED:
+            progress = Progress.OMITTED
         elif pending.has_started(place.path):
             progress = Progress.STARTED
         else:
@@ -321,10 +361,12 @@ def list_unusable(runs: Sequence[RunMetrics]) -> list[AbsentTrial]:
 def separate_repeated_seeds(
     runs: Sequence[RunMetrics], left_out: Collection[str]
 ) -> list[RunMetrics]:
-    """Make a separate case of each run whose seed its configuration has run again."""
+    """Make a separate case of each run whose seed, or whose race, has run again."""
     tagged = {}
     for group in group_runs(runs):
         seen = Counter(x.trial.seed for x in group.runs if x.trial.id not in left_out)
+        if any(run.trial.is_raced for run in group.runs):
+            seen = Counter(group.seeds)
         for run in group.runs:
             if run.trial.id not in left_out:
                 continue

@@ -6,6 +6,9 @@ algorithms to it, but no other settings, and no code that has been edited since.
 - Earlier trials are left out if they have another problem, data file, target, gradient
   time, learning rate, budget, slowdown, network or protocol. So are those with the same
   ranks on another number of nodes, and those that differ in ``forms.contenders``.
+- In one size and condition, a race stands alone. A later command without a race
+  replaces it, unless that command asks only for rows of the race.
+- An interrupted command is left out once a later one asks for only a part of it.
 - A new run replaces an earlier one with the same seed.
 - After an edit of a plug-in, or a change of one algorithm's settings, only the earlier
   trials of that algorithm are left out. If all-reduce has thereby become over 10 %
@@ -74,7 +77,8 @@ class Progress(IntEnum):
     PENDING = 1
     SUBMITTED = 2
     STARTED = 3
-    ENDED = 4
+    OMITTED = 4
+    ENDED = 5
 
 
 @dataclass(frozen=True)
@@ -137,7 +141,7 @@ class Request:
 
     @property
     def has_contenders(self) -> bool:
-        """Whether it had ``--contenders``, whose rates and omissions are its own."""
+        """Whether it had the ``--contenders`` of 0.13.0, which searched its rates."""
         return any(x.trial.choice and x.trial.choice.role for x in self.candidates)
 
     def has_same_study(self, other: "Request") -> bool:
@@ -204,14 +208,60 @@ def _join_requests(
     selected, later = list(latest.candidates), [latest.candidates]
     comparable: list[Candidate] = []
     for index, candidates in enumerate(matching):
+        if any(_narrows(command, candidates) for command in later):
+            continue
         kept = _without_dropped(candidates, matching[index + 1 :], later)
+        kept = _without_other_races(kept, selected)
         kept = _without_edited_code(_without_other_links(kept, selected), selected)
         selected += _list_additions(
             kept, selected, has_forms="forms" in latest.settings
         )
+        selected = _with_roles(selected, kept)
         later.append(candidates)
         comparable += kept
     return selected, comparable
+
+
+def _narrows(command: Sequence[Candidate], earlier: Sequence[Candidate]) -> bool:
+    """Return whether a command asks for only a part of an interrupted one."""
+    own_ids = {x.trial.id for x in command}
+    states = {x.progress for x in earlier if x.trial.id not in own_ids}
+    is_finished = all(state >= Progress.OMITTED for state in states)
+    if not command or is_finished or Progress.SUBMITTED in states:
+        return False
+
+    def list_parts(candidates: Sequence[Candidate]) -> set[Hashable]:
+        cells = {(x.column, x.row) for x in candidates}
+        return {*cells, *(x.trial.seed for x in candidates)}
+
+    return list_parts(command) < list_parts(earlier)
+
+
+def _without_other_races(
+    candidates: Sequence[Candidate], selected: Sequence[Candidate]
+) -> list[Candidate]:
+    """Drop the trials that would join a race, or bring a race to other rows."""
+    columns = _group(selected, lambda x: x.column)
+    closed = {x.column for x in selected if x.trial.is_raced}
+    for column, own in _group(candidates, lambda x: x.column).items():
+        rows = {x.configuration for x in own}
+        has_other_rows = any(x.configuration not in rows for x in columns[column])
+        if has_other_rows and any(x.trial.is_raced for x in own):
+            closed.add(column)
+    return [x for x in candidates if x.column not in closed]
+
+
+def _with_roles(
+    selected: Sequence[Candidate], earlier: Sequence[Candidate]
+) -> list[Candidate]:
+    """Give the selected trials the roles that their rows have in an earlier race."""
+    cells = {x.configuration: x.trial.cell for x in earlier if x.trial.is_raced}
+    result = []
+    for candidate in selected:
+        cell = cells.get(candidate.configuration) if cells else None
+        trial = replace(candidate.trial, cell=cell) if cell else None
+        result.append(replace(candidate, trial=trial) if trial else candidate)
+    return result
 
 
 def _without_dropped(

@@ -33,6 +33,7 @@ from dsgd_bench.report.answer import (
     names,
     next_step,
     notes,
+    omitted_rows,
     result_lines,
     setup,
     table,
@@ -126,9 +127,9 @@ def _split_result(place: str, column: Column) -> ResultText:
     result = column.verdict.result
     statement = result_lines.state_result(column.verdict, has_cause=False)
     subject, settings = "", ""
-    if result.leader and not result.is_provisional:
+    if result.leader:
         subject = names.name_side(result.leader, result)
-        if result.basis is Basis.SIMULATED_SEEDS:  # no evidence precedes the subject
+        if result.basis in result_lines.AVERAGED:  # no evidence precedes the subject
             subject = names.name_subject(result.leader, result)
         settings = training.describe_settings(result.leader)
     return ResultText(
@@ -166,6 +167,7 @@ def _list_details(columns: Sequence[Column]) -> list[Note]:
         sentences.append(notes.describe_seeds([column]))
         if forms := notes.describe_forms(column.verdict.rows):
             sentences.append(f"Forms: {forms}.")
+        sentences.append(omitted_rows.describe_reasons(column))
         text = " ".join(filter(None, sentences))
         details.append(Note("" if index else "Columns", text))
     return details

@@ -157,7 +157,7 @@ def find_scans(columns: Sequence[Column]) -> list[Scan]:
 
 def _has_result(result: Result) -> bool:
     """Return whether a result says anything about a rival and all-reduce."""
-    if result.is_provisional or result.outcome is Outcome.UNRELIABLE:
+    if result.outcome is Outcome.UNRELIABLE:
         return False
     return result.is_over_all_reduce
 

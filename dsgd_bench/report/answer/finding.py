@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Outcome
+from dsgd_bench.analysis.decision.result import Basis, Outcome
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer import names
+from dsgd_bench.report.answer import names, race_lines
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.tables.numbers import format_range
 
@@ -14,13 +14,11 @@ MAX_PLACES = 2
 
 
 def describe_finding(columns: Sequence[Column]) -> str:
-    """Return the wins of rivals, and then the other leads, of the shown columns."""
-    rival_wins, other_wins, ahead, provisional = [], [], [], []
+    """Return any gain over plain DDP, the wins of rivals, and the other leads."""
+    rival_wins, other_wins, ahead = [], [], []
     for column in columns:
         result = column.verdict.result
-        if result.is_provisional:
-            provisional.append(column)
-        elif result.winner and result.rival_leads:
+        if result.winner and result.rival_leads:
             rival_wins.append(column)
         elif result.winner:
             other_wins.append(column)
@@ -30,16 +28,23 @@ def describe_finding(columns: Sequence[Column]) -> str:
     sentences = _describe_rival_wins(rival_wins, columns)
     limit = 1 if sentences else MAX_PLACES  # both sentences fit into two lines
     for subject, own in _group_by_leader(other_wins).items():
-        sentences.append(f"{subject} is fastest{_locate(own, columns, limit)}.")
+        place = _locate(own, columns, limit)
+        if _are_raced(own):  # else it would seem to contradict the gain over plain DDP
+            sentences.append(f"No rival beats {_name_best(own)}{place}.")
+        else:
+            sentences.append(f"{subject} is fastest{place}.")
     has_wins = bool(sentences)
     for subject, own in _group_by_leader(ahead).items():
         # Beside a win, an untested lead of all-reduce is no news.
         if not has_wins or own[0].verdict.result.rival_leads:
             place = _locate(own, columns)
             sentences.append(f"{subject} was ahead{place}, which may be luck.")
-    if provisional:
-        sentences.append(_describe_provisional(provisional, columns))
-    return " ".join(sentences) or _describe_no_lead(columns)
+    parts = [
+        *race_lines.describe_best_choice(columns),
+        *(sentences or [_describe_no_lead(columns)]),
+        race_lines.describe_crashed(columns),
+    ]
+    return " ".join(filter(None, parts))
 
 
 def _describe_rival_wins(won: Sequence[Column], columns: Sequence[Column]) -> list[str]:
@@ -67,12 +72,22 @@ def _describe_rival_wins(won: Sequence[Column], columns: Sequence[Column]) -> li
     return sentences
 
 
+def _are_raced(columns: Sequence[Column]) -> bool:
+    return all(column.verdict.result.basis is Basis.RACE for column in columns)
+
+
+def _name_best(columns: Sequence[Column]) -> str:
+    return f"the {names.name_baseline(columns)}"
+
+
 def _name_baseline(columns: Sequence[Column]) -> str:
+    if any(column.verdict.result.plain for column in columns):
+        return _name_best(columns)
     found = set()
     for result in (column.verdict.result for column in columns):
         if result.baseline:
             found.add(names.name_side(result.baseline, result))
-    return found.pop() if len(found) == 1 else f"the {names.name_baseline(columns)}"
+    return found.pop() if len(found) == 1 else _name_best(columns)
 
 
 def _list_common_rivals(columns: Sequence[Column]) -> list[ConfigSummary]:
@@ -123,25 +138,14 @@ def _locate(
     return f" in {len(some)} of the {len(columns)} conditions"
 
 
-def _describe_provisional(some: Sequence[Column], columns: Sequence[Column]) -> str:
-    """Return that one run decides nothing, and the largest gain in throughput."""
-    where = names.name_conditions(some, columns)
-    text = f"One run of a workload cannot name a winner{where}."
-    best = max(some, key=lambda column: column.verdict.result.throughput_ratio or 0.0)
-    result = best.verdict.result
-    ratio = result.throughput_ratio or 0.0
-    if result.rival is None or round(ratio, 1) <= 1:
-        return f"{text} No rival processes samples much faster than all-reduce."
-    return (
-        f"{text} {names.name_subject(result.rival, result)} processes samples about"
-        f" {ratio:.1f} times as fast as all-reduce{_locate([best], columns)}."
-    )
-
-
 def _describe_no_lead(columns: Sequence[Column]) -> str:
     outcomes = {column.verdict.result.outcome for column in columns}
+    if outcomes == {Outcome.TOO_CLOSE} and _are_raced(columns):
+        return f"No rival clearly beats {_name_best(columns)}."
     if outcomes & {Outcome.TOO_CLOSE, Outcome.TIE}:
         return "No algorithm is clearly the fastest."
+    if outcomes == {Outcome.UNOPPOSED} and _are_raced(columns):
+        return "No rival has a time."
     if outcomes == {Outcome.UNOPPOSED}:
         return "There is only one algorithm to rank, so there is no comparison."
     return "There is no result."

@@ -7,10 +7,12 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_groups
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import omitted_rows, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.names import name_baseline
+from dsgd_bench.report.answer.race_lines import PLAIN_DDP
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec import communication
 
@@ -38,7 +40,9 @@ def select_rows(columns: Sequence[Column]) -> table.Rows:
         suffix = f" ({min(groups)})" if len(groups) == 1 and all(groups) else ""
         omitted = [form.trial for column in columns for form in column.omitted]
         rows = {}
-        if any(plain):
+        if _has_plain_ddp(columns):
+            rows[PLAIN_DDP] = plain
+        elif any(plain):
             rows[PLAIN + suffix] = plain
         elif any(map(_is_plain, omitted)):
             rows[PLAIN] = plain
@@ -115,9 +119,12 @@ def describe_marks(columns: Sequence[Column]) -> str:
         sentences.append(f"Results compare with the {name_baseline(columns)}.")
     if any(_is_variant(config) for configs in rows.values() for config in configs):
         sentences.append(f"{VARIANT_MARK} marks our variant of an algorithm.")
+    cells = [cell for row in rows.values() for cell in zip(row, columns, strict=True)]
+    if any(table.has_fewer_seeds(*cell) for cell in cells):
+        sentences.append(f"{table.FEWER_SEEDS} marks a row that ran on fewer seeds.")
     if _shows_prediction(columns, rows):
         sentences.append(omitted_rows.EXPLANATION)
-    elif any(column.omitted for column in columns):
+    elif any(form.throughput for column in columns for form in column.omitted):
         sentences.append(omitted_rows.REASON)
     return " ".join(sentences)
 
@@ -127,6 +134,8 @@ def _shows_prediction(columns: Sequence[Column], rows: table.Rows) -> bool:
     rows = table.add_untrained_rivals(columns, rows)
     for index, column in enumerate(_name_plain_forms(columns)):
         for form in column.omitted:
+            if form.reason.cause == FAILURE_CAUSE:
+                continue
             if form.name in rows and rows[form.name][index] is None:
                 return True
     return False
@@ -136,7 +145,12 @@ def _has_forms(columns: Sequence[Column]) -> bool:
     """Return whether a sweep has run all-reduce in other forms than the plain one."""
     if not all("protocol" in column.trial.factors for column in columns):
         return False
-    return any(_is_form(x) for column in columns for x in column.verdict.configs)
+    configs = [config for column in columns for config in column.verdict.configs]
+    return _has_plain_ddp(columns) or any(map(_is_form, configs))
+
+
+def _has_plain_ddp(columns: Sequence[Column]) -> bool:
+    return any(column.verdict.result.plain for column in columns)
 
 
 def _first(configs: Sequence[ConfigSummary | None]) -> ConfigSummary:
@@ -164,7 +178,9 @@ def _is_form(config: ConfigSummary) -> bool:
 
 
 def find_plain(column: Column) -> ConfigSummary | None:
-    """Return a column's plain all-reduce, if it ran."""
+    """Return a column's plain DDP, or else its plain all-reduce, if it ran."""
+    if gain := column.verdict.result.plain:
+        return gain.plain
     return next((x for x in column.verdict.configs if _is_plain(x.trial)), None)
 
 

@@ -5,8 +5,7 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.confirmation import NEW_SEEDS
-from dsgd_bench.analysis.decision.result import Outcome, Remedy
+from dsgd_bench.analysis.decision.result import Basis, Remedy
 from dsgd_bench.analysis.tuning_cost import estimate_tuning_seconds
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.report.answer.grid import DIVERGED, MISSED, Column, describe_outcome
@@ -22,13 +21,11 @@ MAX_TARGET_SHARE = 0.8
 RATE_DIVISOR = 4
 """Factor by which a suggested learning rate is below the one that diverged."""
 
-CONFIRM_ADVICE = (
-    f"To test the speedups on {NEW_SEEDS} new seeds, run again with --confirm"
-)
+CONFIRM_ADVICE = "To test the speedups on new seeds, run again with --confirm"
 
-CONTENDERS_ADVICE = (
-    f"To search the learning rates and test the speedups on {NEW_SEEDS} new seeds, run"
-    " again with --contenders --confirm"
+RACE_ADVICE = (
+    "To tune the learning rates and test the speedups on several seeds, run again with"
+    " --set=forms.contenders=true"
 )
 
 
@@ -36,8 +33,10 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
     """Return the one change that would improve the answer most, or ``""``."""
     if cut := [x for column in columns if (x := column.verdict.interrupted)]:
         return describe_interruption(cut)
+    if headline.verdict.result.basis is Basis.RACE:
+        return ""
     rows = [x for column in columns for x in column.verdict.rows if not x.is_control]
-    untuned = [row for row in rows if not row.group.tuning]
+    untuned = [row for row in rows if not row.group.is_tuned]
     diverged = [row for row in untuned if describe_outcome(row) == DIVERGED]
     missed = [row for row in rows if describe_outcome(row) == MISSED]
 
@@ -59,31 +58,26 @@ def _advise_on_evidence(
 ) -> str:
     """Return the searches or the repeats that would make a ranking reliable."""
     shown = select_columns(columns)
-    if any(map(_needs_searched_rates, shown)):
-        return CONTENDERS_ADVICE
+    factors = headline.trial.factors
+    if "protocol" in factors and factors.get("problem.workload"):
+        is_compared = headline.verdict.result.is_over_all_reduce
+        if is_compared and not headline.verdict.has_confirmation:
+            return RACE_ADVICE
+        return _advise_on_significance(shown)
     repeats = _advise_on_significance(shown)
     is_confirmed_first = repeats and all(row.has_pilot_rate for row in untuned)
-    # The option --contenders has its own searches, and rejects --tune.
-    can_tune = not any(row.trial.choice and row.trial.choice.role for row in untuned)
+    # The option --contenders rejects --tune.
+    can_tune = not _has_contenders(shown)
     if headline.trial.target and untuned and can_tune and not is_confirmed_first:
-        factors = headline.trial.factors
-        if "protocol" in factors and factors.get("problem.workload"):
-            return _advise_on_contenders(untuned)
         return f"{_advise_on_tuning(columns)} {repeats}".rstrip()
     return repeats
 
 
-def _needs_searched_rates(column: Column) -> bool:
-    """Return whether a sweep's one run has no winner because of a pilot's rate."""
-    result = column.verdict.result
-    is_withheld = result.is_provisional and result.outcome is Outcome.NO_WINNER
-    return is_withheld and result.rival is not None and result.rival.has_pilot_rate
-
-
-def _advise_on_contenders(untuned: Sequence[ConfigSummary]) -> str:
-    if any(row.trial.origins.get("rate") == "written" for row in untuned):
-        return f"{CONTENDERS_ADVICE}, and without the written learning rate or momentum"
-    return CONTENDERS_ADVICE
+def _has_contenders(columns: Sequence[Column]) -> bool:
+    """Return whether ``--contenders`` has chosen the rows."""
+    rows = [row.trial for column in columns for row in column.verdict.rows]
+    has_omissions = any(column.omitted for column in columns)
+    return has_omissions or any(trial.choice and trial.choice.role for trial in rows)
 
 
 def _advise_on_rate(diverged: Sequence[ConfigSummary]) -> str:
@@ -139,9 +133,8 @@ def _advise_on_significance(columns: Sequence[Column]) -> str:
         )
     repeats = max(result.repeats for result in results)
     has_baseline = any(result.is_over_all_reduce for result in results)
-    rows = [row.trial for column in columns for row in column.verdict.rows]
-    has_contenders = any(trial.choice and trial.choice.role for trial in rows)
-    is_whole_sweep = "protocol" in columns[0].trial.factors and not has_contenders
+    is_sweep = "protocol" in columns[0].trial.factors
+    is_whole_sweep = is_sweep and not _has_contenders(columns)
     if not repeats or (has_baseline and is_whole_sweep):
         return ""  # repeats of a whole sweep cost far more than they can decide
     return f"To test for significance, run again with --set=study.repeats={repeats}"

@@ -73,8 +73,8 @@ def describe_seeds(columns: Sequence[Column]) -> str:
         verdict, condition = column.verdict, name_conditions([column], columns)
         # Beside other estimates, a lead of all-reduce leaves its reason to the details.
         is_minor = has_estimate and (verdict.result.speedup or 1.0) < 1.0
-        # A workload never has seeds, and its result says what to do instead.
-        is_minor = is_minor or verdict.result.is_provisional
+        # A workload never has simulated seeds.
+        is_minor = is_minor or bool(column.trial.factors.get("problem.workload"))
         if isinstance(verdict.estimate, WithheldEstimate) and not is_minor:
             withheld.setdefault(verdict.estimate.reason, []).append(column)
         if row := verdict.unconfirmed:

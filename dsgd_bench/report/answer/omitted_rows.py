@@ -1,4 +1,4 @@
-"""The rows that ``--contenders`` has not trained, which show a predicted throughput."""
+"""The rows that a sweep has not trained, which show a predicted throughput."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -7,6 +7,12 @@ from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.decision.doubts import share_condition
 from dsgd_bench.analysis.display_names import Entry, name_groups, name_rows
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.io.omission_reason import (
+    CLEARLY_FASTER,
+    FAILURE_CAUSE,
+    IDLE_LINKS,
+    OmissionReason,
+)
 from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.spec.trial import Trial
 
@@ -19,16 +25,45 @@ EXPLANATION = (
 )
 
 
+def list_untrained_rows(
+    omitted: Sequence[tuple[Trial, str]],
+) -> list[tuple[Trial, OmissionReason]]:
+    """Return the omitted trials, without those that another form of a row replaces."""
+    rows = []
+    for trial, text in omitted:
+        reason = OmissionReason.read(text)
+        is_replaced = reason == IDLE_LINKS or reason.endswith(CLEARLY_FASTER)
+        if not trial.repeat and (
+            trial.contends or (trial.cell.role and not is_replaced)
+        ):
+            rows.append((trial, reason))
+    return rows
+
+
+def read_throughput(trial: Trial) -> float | None:
+    """Return the samples per second that probes predict for an omitted trial."""
+    if trial.choice and trial.choice.prediction:  # as 0.13.0 stored it
+        return trial.choice.prediction.throughput
+    return trial.cell.throughput or None
+
+
+def describe_reasons(column: Column) -> str:
+    """Return a column's rows without a run, each with its reason."""
+    trained = {row.name for row in column.verdict.rows}
+    reasons = {x.name: x.reason.detail for x in column.omitted if x.name not in trained}
+    clauses = [f"{name} ({reasons[name]})" for name in sorted(reasons)]
+    return f"Not trained: {'; '.join(clauses)}." if clauses else ""
+
+
 def add_omitted(
     columns: Sequence[Column], omitted: Sequence[tuple[Trial, str]]
 ) -> list[Column]:
     """Return the columns with the forms that were omitted in each."""
     forms = []
-    for trial, _ in omitted:
-        if trial.choice and trial.contends and not trial.repeat:
-            info, prediction = trial_info(trial, ""), trial.choice.prediction
-            throughput = prediction.throughput if prediction else None
-            forms.append(OmittedForm(_name_row(info, columns), info, throughput))
+    for trial, reason in list_untrained_rows(omitted):
+        info = trial_info(trial, "")
+        name = _name_row(info, columns)
+        forms.append(OmittedForm(name, info, read_throughput(trial), reason))
 
     result = []
     for column in columns:
@@ -56,6 +91,8 @@ def _belongs_to(trial: TrialInfo, column: Column) -> bool:
 
 def format_prediction(forms: Sequence[OmittedForm], column: Column) -> str:
     """Return "[52 %]": the highest throughput of some forms, over all-reduce's."""
+    if any(form.reason.cause == FAILURE_CAUSE for form in forms):
+        return "crashed"
     throughputs = [form.throughput for form in forms if form.throughput]
     baseline = _find_baseline_throughput(column)
     if not (throughputs and baseline):

@@ -13,7 +13,7 @@ from dsgd_bench.analysis.decision.runners_up import is_told
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer import single_run, verdict_reason
+from dsgd_bench.report.answer import race_lines, verdict_reason
 from dsgd_bench.report.answer.names import ALL_REDUCE, name_side, name_subject
 from dsgd_bench.report.answer.no_winner import describe_no_winner
 from dsgd_bench.report.answer.ratios import compare_samples, compare_speed, format_ratio
@@ -24,6 +24,10 @@ REMEDY_WORDS = {
     Remedy.ESTIMATE: "use --estimate",
     Remedy.REPEATS: "run {} repeats",
 }
+
+
+AVERAGED = (Basis.SIMULATED_SEEDS, Basis.RACE)
+"""The evidence that the sentence on the method names, instead of each result."""
 
 
 class Sides(NamedTuple):
@@ -63,11 +67,6 @@ def state_result(verdict: Verdict, *, has_cause: bool = True) -> str:
     if sides is None:
         subject = name_subject(verdict.winner, result)
         return f"{subject} has no other algorithm to compare with."
-    if result.is_provisional:
-        sentences = [single_run.state_break_even(result)]
-        if has_cause:
-            sentences.append(single_run.explain_throughput(result))
-        return " ".join(filter(None, sentences))
 
     opening = _open_comparison(sides)
     name = name_side if opening else name_subject
@@ -93,7 +92,7 @@ def _open_comparison(sides: Sides) -> str:
         judgement = "Too close to call: "
 
     runs = len(sides.faster.group.seeds & sides.slower.group.seeds)
-    if result.basis is Basis.SIMULATED_SEEDS:  # the sentence on the method says so
+    if result.basis in AVERAGED:
         return judgement
     if result.basis is Basis.NEW_SEEDS:
         evidence = f"on {NEW_SEEDS} new seeds, "
@@ -112,12 +111,16 @@ def _compare(sides: Sides) -> str:
     if result.speedup is None:
         return "was ahead of"
     ratio = format_ratio(result.speedup)
-    if result.is_bound:
+    if result.is_bound and result.basis is not Basis.RACE:
         ratio = f"more than {ratio}"
     elif result.interval:
         low, high = result.interval
         ratio += f" ({format_ratio(low)} to {format_ratio(high)})"
-    verb = "is" if result.basis is Basis.SIMULATED_SEEDS else "was"
+    if result.is_bound and result.basis is Basis.RACE:
+        ratio = (
+            f"{race_lines.name_bound(sides.faster, sides.slower) or 'about'} {ratio}"
+        )
+    verb = "is" if result.basis in AVERAGED else "was"
     measure = "" if sides.faster.trial.target else " per epoch"
     return f"{verb} {ratio} times as fast{measure} as"
 
@@ -125,8 +128,6 @@ def _compare(sides: Sides) -> str:
 def summarize_result(result: Result) -> str:
     """Return the result in a few words, for the title of a figure's panel."""
     sides = order_sides(result)
-    if result.is_provisional:
-        return "one run names no winner"
     if sides is None or result.leader is None:
         return result.outcome.value
     verb = "wins" if result.winner else "is ahead"
@@ -166,8 +167,6 @@ def explain_result(verdict: Verdict) -> str:
     result, sides = verdict.result, order_sides(verdict.result)
     if sides is None or result.rival is None or result.outcome is Outcome.UNRELIABLE:
         return ""
-    if result.is_provisional:
-        return single_run.explain_throughput(result)
     sentences = []
     # If the samples decide, the second sentence already has the cause.
     has_other_cause = result.leader and not _is_decided_by_samples(sides.result)
@@ -195,10 +194,11 @@ def list_remarks(verdict: Verdict) -> list[str]:
     is_close_in_runs = (
         result.outcome is Outcome.TOO_CLOSE and result.basis is Basis.RUNS
     )
-    if result.is_provisional:
-        remarks.append(single_run.describe_run(result))
-    elif is_close_in_runs and verdict.closeness:
+    if is_close_in_runs and verdict.closeness:
         remarks.append(f"The lead is {verdict.closeness.value}.")
+    if result.basis is Basis.RACE:
+        remarks.append(race_lines.describe_misses(result))
+        remarks.append(race_lines.describe_plain_gain(result))
     remarks.append(_name_close_rivals(result))
     remarks.append(_describe_told(verdict))
     remarks.append(_explain_unresolved_lead(result))
@@ -249,16 +249,10 @@ def _explain_unresolved_lead(result: Result) -> str:
 
 def _describe_certainty(result: Result) -> str:
     """Return whether a lead in runs is significant, or what would decide it."""
-    has_forms = bool(result.rival and "protocol" in result.rival.trial.factors)
-    is_withheld = result.outcome is Outcome.NO_WINNER
-    has_lead = result.remedy is Remedy.CONFIRM and not is_withheld
-    if result.is_provisional and has_forms and not has_lead:
-        # Only this option searches the rates, and confirms a condition without a lead.
-        return "To decide, use --contenders --confirm."
     if result.remedy:
         return f"To decide, {REMEDY_WORDS[result.remedy].format(result.repeats)}."
     if result.outcome is Outcome.AHEAD:
         return "This is not significant."
-    if result.outcome is Outcome.WIN and result.basis is not Basis.SIMULATED_SEEDS:
+    if result.outcome is Outcome.WIN and result.basis not in AVERAGED:
         return "This is significant."
     return ""

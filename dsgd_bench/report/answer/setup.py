@@ -53,6 +53,10 @@ def describe_times(columns: Sequence[Column]) -> str:
     verb = "simulated" if _is_simulated(rows) else "measured"
     runs = format_range([str(len(row.compared.runs)) for row in rows])
     evidence = f"{verb} once" if runs == "1" else f"medians of {runs} runs {verb}"
+    if raced := [row for row in rows if row.is_leader]:
+        runs = format_range([str(len(row.group.runs)) for row in raced])
+        if runs != "1":
+            evidence = f"geometric means of {runs} seeds {verb}"
     return (
         f"{capitalize(table.UNIT_NAMES.get(unit, unit))} {' or '.join(measures)},"
         f" {evidence} on {describe_machine(columns)}"
@@ -110,7 +114,14 @@ def describe_method(columns: Sequence[Column]) -> str:
         text = "The training is real, but all times are simulated, not measured."
     else:
         text = "The results come from measured runs, without any simulation."
-    if any(result.interval for result in compared):
+    raced = [x for x in compared if x.basis is Basis.RACE and x.interval]
+    if raced:
+        seeds = format_range([str(result.seeds) for result in raced])
+        text += (
+            f" The best form of each side ran on {seeds} seeds. The intervals have"
+            " 95 % confidence, and allow for imperfect learning rates."
+        )
+    elif any(result.interval for result in compared):
         text += " The intervals have 95 % confidence."
     return text
 

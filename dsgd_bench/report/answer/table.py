@@ -12,7 +12,7 @@ from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer.grid import REACHED, Column, describe_outcome
+from dsgd_bench.report.answer.grid import MISSED, REACHED, Column, describe_outcome
 from dsgd_bench.report.answer.omitted_rows import format_prediction
 from dsgd_bench.report.tables.numbers import (
     choose_time_unit,
@@ -22,6 +22,8 @@ from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 NOT_RUN = "not run"
+
+FEWER_SEEDS = "†"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
 
@@ -63,7 +65,7 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
     unit, unit_seconds = choose_unit(grid)
     measures = dict.fromkeys(x.verdict.measure.removeprefix("time ") for x in grid)
     title = f"{UNIT_NAMES.get(unit, unit)} {' or '.join(measures)}"
-    if any(x.verdict.result.basis is not Basis.RUNS for x in grid):
+    if any(x.verdict.result.basis not in (Basis.RUNS, Basis.RACE) for x in grid):
         runs = {len(x.compared.runs) for own in rows.values() for x in own if x}
         title += ", in one run" if runs == {1} else ", in the runs"
     if any(column.omitted for column in grid):
@@ -79,7 +81,8 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
             if config is None and omitted:
                 cells.append(format_prediction(omitted, column))
             else:
-                cells.append(format_cell(config, unit_seconds))
+                mark = FEWER_SEEDS if has_fewer_seeds(config, column) else ""
+                cells.append(format_cell(config, unit_seconds) + mark)
         lines.append((name, *cells))
     return ReportTable(tuple(columns), tuple(lines))
 
@@ -93,9 +96,20 @@ def add_untrained_rivals(grid: Sequence[Column], rows: Rows) -> Rows:
     return rows | added
 
 
+def has_fewer_seeds(config: ConfigSummary | None, column: Column) -> bool:
+    """Return whether a row of a race has fewer runs than the result."""
+    result = column.verdict.result
+    is_raced = config is not None and result.basis is Basis.RACE
+    return bool(config and is_raced and len(config.group.runs) < result.seeds)
+
+
 def format_cell(config: ConfigSummary | None, unit_seconds: float) -> str:
     """Return a row's time, or the reason why it has none."""
     outcome = describe_outcome(config) if config else NOT_RUN
+    if config and outcome == MISSED and config.group.is_raced and config.trial.target:
+        # A race gives up on a row soon after the leader's time.
+        seconds = min(map(config.group.find_allowed_seconds, config.group.runs))
+        return f">{format_time(seconds / unit_seconds)}"
     if config is None or outcome != REACHED:
         return outcome
     time = format_time(median_seconds(config) / unit_seconds)

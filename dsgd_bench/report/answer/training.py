@@ -85,7 +85,8 @@ def _format_row(config: ConfigSummary, column: Column) -> list[str]:
             return training_code.format_comment(introduction)
         config = runnable
         introduction += f" The fastest row that it can run is {config.name}. "
-    run = config.compared.first
+    # A run that diverged may lack the throughput from which the schedule follows.
+    run = max(config.compared.runs, key=lambda run: run.reached)
     if run.trial.training is None:
         return []
     ranks = pluralize(run.trial.ranks, "rank")

@@ -44,9 +44,12 @@ def describe_interruption(confirmations: Sequence[Confirmation]) -> str:
 
 
 def list_beaten_trials(verdicts: Sequence[Verdict]) -> set[str]:
-    """Return the trial ids of the forms that are not the best of their row."""
+    """Return the trial ids of a race's challengers, and of each row's weaker forms."""
     shown = {id(row) for verdict in verdicts for row in verdict.rows}
     beaten = [x for verdict in verdicts for x in verdict.configs if id(x) not in shown]
+    for verdict in verdicts:
+        if verdict.result.basis is Basis.RACE:
+            beaten += [x for x in verdict.configs if not x.is_leader]
     return {run.trial.id for config in beaten for run in config.group.runs}
 
 
@@ -113,6 +116,8 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
     contenders = [config for v in verdicts for config in list_contenders(v.configs)]
     if not trials and all(config.has_searched_rate for config in contenders):
         return "The learning rates of both sides were searched with equal effort."
+    if not trials and any(config.has_searched_rate for config in contenders):
+        return "The learning rates are only partly tuned."
     if not trials:
         shared = all(len(_learning_rates(v.configs)) == 1 for v in verdicts)
         tried = (
@@ -123,12 +128,10 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
         if all(config.has_pilot_rate for config in contenders):
             tried = "the learning rates come from a pilot"
         return f"The ranking is untuned: {tried} (see dsgd-bench tune)."
-    if not all(searches):
-        configs = [config for v in verdicts for config in list_contenders(v.configs)]
-        untuned = [config for config in configs if not config.group.tuning]
+    if untuned := [config for config in contenders if not config.group.is_tuned]:
         return (
             "The ranking is only partly tuned (see dsgd-bench tune). Untuned, and"
-            f" perhaps too slow: {describe_configs(untuned, configs)}."
+            f" perhaps too slow: {describe_configs(untuned, contenders)}."
         )
     failing = any(c.group.goodput_shares for v in verdicts for c in v.configs)
     absent = ["failures"] if failing else []
@@ -154,9 +157,7 @@ def _write_sentence(verdict: Verdict) -> str:
         sentences = ["There is no result.", _describe_times(verdict, verdict.winner)]
     else:
         # `recommend` prints this too, and has other options than the remedy names.
-        stated = verdict
-        if not result.is_provisional:
-            stated = replace(verdict, result=replace(result, remedy=None))
+        stated = replace(verdict, result=replace(result, remedy=None))
         sentences = [result_lines.describe_result(stated)]
         if result.basis is Basis.SIMULATED_SEEDS:
             sentences.append(
@@ -199,7 +200,7 @@ def _describe_times(verdict: Verdict, winner: ConfigSummary) -> str:
 
 def _count_misses(config: ConfigSummary) -> str:
     runs, reached = len(config.compared.runs), config.compared.reached
-    if not config.trial.target or reached == runs:
+    if not config.trial.target or reached == runs or config.is_leader:
         return ""
     return f" ({runs - reached} of its {runs} runs missed)"
 

@@ -1,4 +1,4 @@
-"""The forms that ``--contenders`` has not trained, for ``summary.json``."""
+"""The forms that a sweep has not trained, for ``summary.json``."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -6,16 +6,14 @@ from typing import Any
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_kind
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.report.answer.omitted_rows import list_untrained_rows, read_throughput
 from dsgd_bench.spec.trial import Trial
 
 
 def describe_omitted(omitted: Sequence[tuple[Trial, str]]) -> list[dict[str, Any]]:
     """Return a record for each omitted form and condition, without a time to target."""
     records = []
-    for trial, reason in omitted:
-        if not (trial.choice and trial.contends) or trial.repeat:
-            continue
-        prediction = trial.choice.prediction
+    for trial, reason in list_untrained_rows(omitted):
         records.append(
             {
                 "id": trial_id(trial),
@@ -24,8 +22,8 @@ def describe_omitted(omitted: Sequence[tuple[Trial, str]]) -> list[dict[str, Any
                 "condition": trial.cell.condition or NO_SLOWDOWN,
                 "row": name_kind(trial.cell.row.partition(", ")[0]),
                 "form": naming.algorithm_label(trial),
-                "predicted_samples_per_second": prediction and prediction.throughput,
-                "reason": reason.partition(": ")[2],
+                "predicted_samples_per_second": read_throughput(trial),
+                "reason": reason.detail,
             }
         )
     return sorted(records, key=lambda x: (x["ranks"], x["condition"], x["form"]))

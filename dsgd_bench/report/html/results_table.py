@@ -117,7 +117,7 @@ def _badge(config: ConfigSummary, verdict: Verdict) -> str:
     if config.is_control:
         return "control"
     result = verdict.result
-    if result.basis is Basis.SIMULATED_SEEDS:  # one run may have another order
+    if result.basis in (Basis.SIMULATED_SEEDS, Basis.RACE):  # a run may disagree
         if result.winner:
             return "winner" if config is result.winner else ""
         return "close" if config is result.rival or config is result.baseline else ""

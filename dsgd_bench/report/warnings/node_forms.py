@@ -7,7 +7,7 @@ from dsgd_bench.analysis.diagnosis.rings import read_hosts
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.cells.node_forms import NAME
-from dsgd_bench.io.omission_reason import IDLE_LINKS
+from dsgd_bench.io.omission_reason import CLEARLY_FASTER, OmissionReason
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.collect import CollectedTrials
 
@@ -49,9 +49,7 @@ def check_omitted_forms(collected: CollectedTrials) -> Iterator[str]:
         names = {
             name_kind(trial.cell.row.partition(", ")[0])
             for trial, reason in collected.omitted
-            if trial.choice
-            and reason != IDLE_LINKS
-            and not trial.contends
+            if OmissionReason.read(reason).endswith(CLEARLY_FASTER)
             and trial.mpi_ranks in sizes
             and trial.cell.is_per_node == is_per_node
         }

@@ -21,7 +21,7 @@ def check_partly_tuned(configs: Sequence[ConfigSummary]) -> Iterator[str]:
         for ranking in _rankings(configs)
         if any(config.group.tuning for config in ranking)
         for config in ranking
-        if config.group.tuning is None
+        if not config.group.is_tuned
     ]
     if untuned:
         yield (
@@ -79,7 +79,7 @@ def check_unscaled_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     for sweep in find_size_sweeps(configs):
         rows: dict[str, list[ConfigSummary]] = {}
         for _, config in sweep.points:
-            if config.can_win and not (config.group.tuning or config.has_pilot_rate):
+            if config.can_win and not (config.group.is_tuned or config.has_pilot_rate):
                 rows.setdefault(config.algorithm, []).append(config)
         for row in rows.values():
             if _is_flat(row[0], row[-1]):

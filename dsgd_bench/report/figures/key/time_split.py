@@ -111,6 +111,8 @@ def _find_cell(
     """Return the cell of a compared row, whose seeds may have favored another form."""
     if config is None:
         return None
+    if any(cell is config for cell in cells):
+        return config
     for cell in cells:
         if cell.name == config.name:
             return cell
@@ -225,6 +227,8 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
         axes.axvline(line, color=style.TEXT_COLOR, linewidth=0.8)
     runs = [len(bar.config.compared.runs) for bar in panel.bars if bar.config]
     evidence = "one run" if max(runs) == 1 else "median of the runs"
+    if panel.column.verdict.result.basis is Basis.RACE and max(runs) > 1:
+        evidence = "mean of the runs"
     label = f"{table.UNIT_NAMES.get(unit, unit)} to target ({evidence})"
     axes.set_xlabel(label, size=9)
     axes.set_xlim(0, limit)
