@@ -16,9 +16,6 @@ from dsgd_bench.analysis.confirmation import (
 from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.expected_times import ExpectedSamples
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.api.confirming_trials import read_searched_samples
-from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import protocols
 from dsgd_bench.spec.trial import BudgetSpec, FormChoice, FormOption, OptimizerSpec
 from dsgd_bench.trace.command_record import StoredConfirmations
 from tests.support.runs.known_runs import add_seeds, change
@@ -245,32 +242,6 @@ def test_the_summary_keeps_a_confirmation_that_a_later_row_has_overtaken():
         pytest.approx(1.3),
         True,
     )
-
-
-@pytest.mark.parametrize(
-    ("change", "applies"),
-    [
-        ("study.seed=3", True),
-        ("measure.target.loss=1.0", False),
-        ("optimizer.lr=0.1", False),
-        ("study.ranks=3", False),
-    ],
-)
-def test_a_search_predicts_the_samples_only_of_its_own_training(change, applies):
-    changes = [
-        "study.ranks=8",
-        "algorithm.kind=allreduce",
-        "slowdown.kind=none",
-        change,
-    ]
-    (trial,) = read_study("sweep", changes).trials
-    (search,) = (
-        search
-        for search in protocols.SHIPPED.read_searches()
-        if (search.kind, search.ranks, search.accumulation) == ("allreduce", 8, 1)
-    )
-    expected = (search.epochs, search.seeds) if applies else None
-    assert read_searched_samples(trial) == expected
 
 
 @pytest.mark.parametrize(("seconds", "has_held"), [(2.5, True), (2.7, False)])

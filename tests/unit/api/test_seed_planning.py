@@ -7,9 +7,7 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
-from dsgd_bench.analysis.decision import ranking
-from dsgd_bench.analysis.decision.estimate import SpeedupEstimate
-from dsgd_bench.api import confirming_trials, simulated_seeds
+from dsgd_bench.api import simulated_seeds
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report import read_report
@@ -83,24 +81,6 @@ def test_a_request_replaces_too_few_seeds_by_the_usual_number(simulate, finished
     assert {verdict.result.remedy for verdict in answer.verdicts} == {"estimate"}
     simulated_seeds.simulate_missing(answer, silent=True, is_requested=True)
     assert {len(x.epochs) for x in simulate().values()} == {simulated_seeds.SEEDS}
-
-
-@pytest.mark.parametrize(
-    ("rival", "is_planned"), [(0.9, True), (1.05, False), (30.0, True)]
-)
-def test_a_confirmation_tests_the_lead_of_the_estimate(
-    finished, monkeypatch, rival, is_planned
-):
-    study, folder = finished
-    verdict = read_report(folder).studies[0].verdicts[-1]
-    rows = {config.algorithm.partition(",")[0]: config for config in verdict.configs}
-    estimate = SpeedupEstimate(
-        rows["dasgd"], rows["allreduce"], 1 / rival, (0.5, 2), True, 1, 32
-    )
-    monkeypatch.setattr(ranking, "estimate_speedup", lambda _: estimate)
-    monkeypatch.setattr(confirming_trials, "choose_pair", None)
-    planned = confirming_trials.plan_confirmation(study, folder, dry_run=True)
-    assert len(planned) == (12 if is_planned else 0)
 
 
 def test_skewed_shards_and_outer_steps_take_no_shortcut(finished):

@@ -7,7 +7,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.api import functions
-from dsgd_bench.cli import command_pilot, dispatch, study_input
+from dsgd_bench.cli import dispatch, study_input
 from dsgd_bench.cli.commands import simulate
 from dsgd_bench.cli.sweep_options import MODEL_KEYS, OptionChange
 from dsgd_bench.config import shipped
@@ -66,14 +66,12 @@ def test_a_command_and_python_prepare_the_same_trials(line, tmp_path, monkeypatc
             assert dispatch.main(["new", kind, name]) == 0
     if "--size large" in line:  # its images would be downloaded
         words += ["--set=problem.data=generated", "--set=problem.samples=2000"]
-    monkeypatch.setattr(command_pilot, "calibrate", lambda study, *_: study)
-    monkeypatch.setattr(functions, "_calibrate", lambda study, *_, **__: study)
     arguments = dispatch.parser(words[0]).parse_args(words)
     name, changes = translate(arguments)
 
     if words[0] == "simulate":
         expected = simulate._read_study(arguments)
-        monkeypatch.setattr(functions, "simulate_with_progress", stop)
+        monkeypatch.setattr(functions, "_run_sweep", stop)
         options = {"ranks": arguments.ranks, "profile": arguments.profile}
     else:
         expected = study_input.read_named_study(arguments)

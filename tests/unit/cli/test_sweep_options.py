@@ -7,18 +7,16 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.arrays import cuda_environment
-from dsgd_bench.cli import dispatch, pilot_announcement
+from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.benchmark_options import check_benchmark_options
 from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import durations, requested_gpus
+from dsgd_bench.study import requested_gpus
 
 AXES = "--algorithms SGP --algorithms dasgd --slowdowns none,4x --set study.ranks=3"
-
-MEASURED = "--set compute.mode=measured --set study.ranks=2 --set problem.hidden=[8]"
 
 
 @pytest.fixture(autouse=True)
@@ -141,31 +139,6 @@ def test_measured_gradients_use_the_gpus(
     study = requested_gpus.measure_on_gpus(study, Machine())
     assert {trial.compute.device for trial in study.trials} == {device}
     assert ("the GPUs need CuPy" in capsys.readouterr().err) != has_cupy
-
-
-@pytest.mark.slow
-def test_a_plan_includes_the_pilot_and_its_advice_shortens_it(monkeypatch, capsys):
-    monkeypatch.setattr(pilot_announcement, "LONG_SECONDS", 0)
-    monkeypatch.setattr(durations, "_time_problem", lambda _: (0.01, 0.01, 1000))
-    line = f"plan sweep {MEASURED}"
-    assert dispatch.main(shlex.split(line)) == 0
-    output = capsys.readouterr()
-    assert re.search(r"duration \d.* with a pilot of \d", output.out)
-    *shorter, written = re.findall(r"(?m)^    (--.*)  #", output.err)
-    # The evaluation is cheap, so a smaller sample would not help.
-    assert shorter == [
-        f"--set study.budget.samples={384 * 8 * 2 // 4}",
-        "--algorithms adpsgd",
-        "--slowdowns none,2x",
-    ]
-    line = " ".join([line, *shorter[1:]])
-    assert dispatch.main(shlex.split(f"{line} {shorter[0]}")) == 0
-    assert "# one rival" not in capsys.readouterr().err
-    values = re.sub("=N", "=99", re.sub("LOSS|RATE", "0.5", written))
-    assert dispatch.main(shlex.split(f"{line} {values}")) == 0
-    output = capsys.readouterr()
-    assert "pilot will" not in output.err
-    assert "with a pilot" not in output.out
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import tomllib
 import pytest
 
 from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import open_forms, throttle
+from dsgd_bench.config.cells import candidates, throttle
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.errors import ConfigError
@@ -27,7 +27,7 @@ STUDY = {
 
 def list_large(study):
     """Return the trials with large messages, without the further one in float32."""
-    return [t for t in study.trials if t.compute.parameters and not t.choice]
+    return [t for t in study.trials if t.compute.parameters and not t.cell.is_wide]
 
 
 def list_forms(trials):
@@ -144,7 +144,7 @@ def test_invalid_options_are_rejected(change):
 @pytest.mark.parametrize("machine", [Machine(), Machine(ranks_per_node=1)])
 def test_a_tuned_sweep_has_the_searched_trials_and_no_others(machine):
     study = throttle.with_throttle(read_study("sweep", ["study.ranks=4,16"]), machine)
-    study = open_forms.close(study)
+    study = candidates.close(study)
     tasks = search_tasks(study, TuneSpec())
     outcomes = [SearchOutcome(task, task.trial) for task in tasks]
     text = study_file.text("sweep", study_file.tuned_tables(study, outcomes, 1))
@@ -164,7 +164,7 @@ def test_a_tuned_sweep_has_the_searched_trials_and_no_others(machine):
 )
 def test_a_tuned_sweep_keeps_its_further_conditions(change):
     changes = ["study.ranks=3", "axes.algorithms=['sgp']", change]
-    study = open_forms.close(read_study("sweep", changes))
+    study = candidates.close(read_study("sweep", changes))
     tasks = search_tasks(study, TuneSpec())
     outcomes = [SearchOutcome(task, task.trial) for task in tasks]
     text = study_file.text("sweep", study_file.tuned_tables(study, outcomes, 1))

@@ -3,17 +3,13 @@
 import math
 
 import pytest
-from msgspec import structs
 
-from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import formula, open_forms, protocols, resolve, searches
+from dsgd_bench.config.cells import formula, protocols, resolve, searches
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.study import loader
-from dsgd_bench.study.pilot import other_searches, runs
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.problem import RunSettings
 
-LARGE = "compute.parameters=25600000", "compute.seconds=0.087", "forms.probe=true"
 DELAYS = "slowdown.kind=heavy-tailed", "slowdown.factor=2", "slowdown.alpha=3"
 
 
@@ -32,7 +28,7 @@ def single(kind, ranks, *changes, **options):
 
 def test_every_cell_follows_its_own_protocol_without_a_pilot():
     study = read("study.ranks=[1, 3]")
-    assert not resolve.needs_pilot(study)
+    assert not resolve.read_sources(study.tables, study.path.parent).has_pilot
     assert {trial.protocol for trial in study.trials} == {protocols.DILUTED.version}
     for trial in study.trials:
         assert (trial.origins["rate"], trial.origins["budget"]) == ("formula",) * 2
@@ -103,15 +99,6 @@ def test_random_delays_free_dasgd_from_lockstep():
     assert delayed.budget.epochs < 0.85 * lockstep.budget.epochs
 
 
-def test_open_form_gets_the_settings_for_the_measured_links_and_keeps_its_id():
-    study = read(*LARGE, "study.ranks=32", "slowdown.kind=none")
-    (trial,) = (x for x in study.trials if x.algorithm.kind == "dasgd")
-    options = [open_forms.find_option(trial, 2, "bfloat16", x) for x in (0.1, 0.2)]
-    assert options[0].optimizer.lr > 1.3 * options[1].optimizer.lr
-    assert options[0].budget.epochs < options[1].budget.epochs
-    assert trial_id(trial.with_form(options[1], "bfloat16")) == trial_id(trial)
-
-
 def list_accumulations(study):
     forms = (x for x in study.trials if x.algorithm.kind.startswith("allreduce"))
     return sorted({trial.compute.accumulation for trial in forms})
@@ -146,23 +133,6 @@ def test_all_reduce_accumulates_where_the_backward_pass_cannot_hide_its_messages
     }
     assert chosen[2.5e9] == 16
     assert chosen[10e9] >= 4
-
-
-def test_added_algorithm_is_searched_on_its_own_size():
-    study = read('benchmark.add=["dpsgd"]', "study.ranks=128", "slowdown.kind=none")
-    assert resolve.needs_pilot(study)
-    pilot = runs.PilotRuns(runs.list_references(study)[0])
-    (task,) = other_searches.list_tasks(study, pilot, [])
-    assert (task.search.kind, task.trial.ranks) == ("dpsgd", 128)
-    assert task.trial.problem.settings["critical_batch"] == 25_600
-    assert task.trial.measure.target_loss == 0.05
-    assert pilot.is_stacked
-    stored = [structs.asdict(structs.replace(task.search, lr=0.123))]
-    tables = study.tables | {resolve.PILOT: {resolve.SEARCHES: stored}}
-    trials = read_study(structs.replace(study, tables=tables)).trials
-    (added,) = (x for x in trials if x.algorithm.kind == "dpsgd")
-    assert (added.optimizer.lr, added.origins["rate"]) == (0.123, "searched")
-    assert {x.origins["rate"] for x in trials if x is not added} == {"formula"}
 
 
 @pytest.mark.parametrize(

@@ -1,19 +1,15 @@
 """One worker per node: where the form exists, and the settings of grouped workers."""
 
-import tomllib
-
 import pytest
 from msgspec import structs
 
-from dsgd_bench.config import networks, read_study, shipped
-from dsgd_bench.config.cells import node_forms, open_forms, protocols, resolve
+from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.cells import candidates, node_forms, protocols
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation
-
-SWEEP = tomllib.loads(shipped.study_file("sweep").read_text())
 
 SMALL = {"axes.algorithms": ["sgp"], "axes.slowdowns": ["none"]}
 
@@ -152,7 +148,7 @@ def test_a_study_is_read_again_only_for_nodes_with_other_groups():
 def test_a_search_leaves_out_the_grouped_forms():
     study = read_study("sweep", SMALL | {"study.ranks": 4}, allocation=[2, 2])
     assert list_grouped(study)
-    assert not list_grouped(open_forms.close(study))
+    assert not list_grouped(candidates.close(study))
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "dasgd", "sgp", "osgp"])
@@ -180,21 +176,12 @@ def test_a_broadcast_lags_fewer_steps_if_a_group_waits_for_its_delays():
     assert grouped.budget.epochs < flat.budget.epochs
 
 
-@pytest.mark.parametrize("source", ["searched", "pilot"])
 @pytest.mark.parametrize(("workers", "size"), [(2, 4), (8, 2), (4, 8)])
-def test_a_group_gets_the_search_with_its_workers_and_its_batch(source, workers, size):
+def test_a_group_gets_the_search_with_its_workers_and_its_batch(workers, size):
     table = protocols.SHIPPED.read_searches()
-    tables = SWEEP
-    if source == "pilot":
-        table = [
-            structs.replace(search, lr=search.lr / 2, protocol="") for search in table
-        ]
-        pilot = {"target_loss": 0.5, "lr": 0.1, "samples": 100}
-        pilot[resolve.SEARCHES] = list(map(structs.asdict, table))
-        tables = SWEEP | {"problem": {"kind": "softmax", "batch": 2}, "pilot": pilot}
     changes = {"algorithm.kind": "osgp", "slowdown.kind": "none"}
     changes |= {"study.ranks": workers * size, "study.ranks_per_worker": size}
-    (trial,) = read_study(tables, changes).trials
+    (trial,) = read_study("sweep", changes).trials
     form = "osgp", workers, size
     (search,) = (x for x in table if (x.kind, x.ranks, x.accumulation) == form)
     assert trial.optimizer.lr == pytest.approx(search.lr, rel=0.01)
@@ -202,7 +189,7 @@ def test_a_group_gets_the_search_with_its_workers_and_its_batch(source, workers,
         search.momentum,
         search.budget,
     )
-    assert trial.origins["rate"] == source
+    assert trial.origins["rate"] == "searched"
 
 
 @pytest.mark.slow

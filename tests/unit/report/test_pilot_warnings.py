@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs, run_without_trace
@@ -10,8 +11,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.warnings import pilot
 from dsgd_bench.spec.contenders import RateSearch
-from dsgd_bench.study.pilot import record
-from dsgd_bench.trace.pilot_record import SearchFailure
+from dsgd_bench.trace.pilot_record import PilotRecord, SearchFailure
 
 
 def collect(folder, ranks, algorithm="sgp", **factors):
@@ -37,8 +37,8 @@ def collect(folder, ranks, algorithm="sgp", **factors):
 def test_an_early_target_is_named_above_8_ranks(tmp_path, ranks, steps, advice):
     (tmp_path / "pilot").mkdir()
     for name, target, own_steps in ("a", 2.0, steps), ("other", 1.0, 5000):
-        chosen = record.PilotRecord(target, 0.1, None, target_steps=own_steps)
-        record.write(tmp_path / "pilot" / f"{name}.json", chosen)
+        chosen = PilotRecord(target, 0.1, None, target_steps=own_steps)
+        (tmp_path / "pilot" / f"{name}.json").write_bytes(msgspec.json.encode(chosen))
     lines = list(pilot.check_early_target(collect(tmp_path, ranks)))
     assert [advice in line for line in lines] == ([True] if advice else [])
 
@@ -52,8 +52,8 @@ def test_only_a_row_with_local_steps_is_named(tmp_path, kind, every):
 
 def write_record(folder, target, **fields):
     (folder / "pilot").mkdir()
-    chosen = record.PilotRecord(target, None, None, **fields)
-    record.write(folder / "pilot" / "a.json", chosen)
+    chosen = PilotRecord(target, None, None, **fields)
+    (folder / "pilot" / "a.json").write_bytes(msgspec.json.encode(chosen))
 
 
 @pytest.mark.parametrize(

@@ -4,15 +4,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from msgspec import structs
 
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.memory import GIB, GPU_CAPACITY_KEY
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, OptimizerSpec, ProblemSpec
 from dsgd_bench.study import gpu_memory, plan
-from dsgd_bench.study.pilot.stored_runs import RunsDueError, RunStore
-from dsgd_bench.trace.trials import PILOT_RUNS, TrialLocator
 from dsgd_bench.trial.scoring.snapshot_budget import RankMemory, host_demand
 from tests.support.studies.trials import quadratic_trial
 
@@ -66,19 +62,3 @@ def test_the_check_names_only_the_rows_that_do_not_fit(monkeypatch):
         check_rows(monkeypatch, 6)
     with pytest.raises(ConfigError, match=r"vectors of DASGD .* in the 5 GiB"):
         check_rows(monkeypatch, 1)  # the first run has fitted, and it needs 5 GiB
-
-
-def test_the_first_run_of_a_pilot_is_checked_before_the_second(tmp_path):
-    runs = [structs.replace(gpu_trial("allreduce"), seed=seed) for seed in range(3)]
-    checked = []
-    store = RunStore(tmp_path, 4, Machine(), 0, print, checked.append)
-    with pytest.raises(RunsDueError) as due:
-        store.train(runs, samples=1)
-    assert (due.value.runs.trials, checked) == ((runs[0],), [])
-
-    first = TrialLocator(tmp_path / PILOT_RUNS).of(runs[0])
-    first.path.mkdir(parents=True)
-    first.ready.touch()
-    with pytest.raises(RunsDueError) as due:
-        store.train(runs, samples=1)
-    assert (due.value.runs.trials, checked) == (tuple(runs[1:]), [first.trace])

@@ -4,11 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd_bench.analysis.probe_checks import Timing
 from dsgd_bench.config import read_study
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import form_probes, message_fit, problem_cache
-from dsgd_bench.study.reuse.stored_probes import StoredProbes
+from dsgd_bench.study import message_fit, problem_cache
 from tests.support.paths import ROOT
 
 SWEEP = "problem.hidden=[33]", "study.ranks=2", 'axes.algorithms=["sgp"]'
@@ -61,24 +58,6 @@ def test_the_accumulation_outlasts_the_models_own_all_reduce(read_sweep):
     # 16 bits of this model take 64 ms, and a gradient 4 ms.
     assert max(trial.compute.accumulation for trial in forms) in (16, 32)
     assert {x.algorithm.settings.get("buckets") for x in forms} == {None, 8}
-
-
-@pytest.mark.parametrize(("seconds", "has_forms"), [(0.0009, False), (0.0011, True)])
-def test_probes_decide_on_unknown_links(
-    read_sweep, monkeypatch, tmp_path, seconds, has_forms
-):
-    def read_timing(_, probe):
-        gradient = 0.004 * probe.compute.accumulation
-        timed = seconds if probe.algorithm.kind == "osgp" else None
-        return Timing(gradient + seconds, gradient, 0.0, all_reduce=timed)
-
-    monkeypatch.setattr(StoredProbes, "check", lambda *_: True)
-    monkeypatch.setattr(StoredProbes, "read_timing", read_timing)
-    study = message_fit.fit_to_model(read_sweep(40_000, UNDISTURBED))
-    chosen, _ = form_probes.choose_forms(study, Machine(), tmp_path, run=None)
-    assert len(list_forms(study)) == 2
-    assert len(list_forms(chosen)) == (2 if has_forms else 0)
-    assert len(chosen.trials) - len(list_forms(chosen)) == len(study.trials) - 2
 
 
 @pytest.mark.parametrize(("parameters", "sizes"), [(10**6, 2), (3 * 10**6, 1)])

@@ -10,7 +10,6 @@ from dsgd_bench.analysis.confirmation import choose_pair
 from dsgd_bench.analysis.decision.doubts import DoubtKind, NoWinner
 from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.expected_times import ExpectedSamples, estimate_seconds
-from dsgd_bench.analysis.probe_checks import ProbeFault
 from dsgd_bench.analysis.ties import Closeness
 from tests.support.runs.known_runs import change, disturb, measured_row, with_settings
 from tests.support.runs.report_verdicts import (
@@ -223,9 +222,6 @@ def test_new_settings_may_slow_all_reduce_by_a_tenth(slowed, is_doubted):
 def test_a_fault_counts_if_it_could_explain_the_lead(left, is_doubted):
     """Without the fault, the loser might have needed the fraction `left` of 8 s."""
     winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
-    faults = {loser[0].trial.id: [ProbeFault(None, "was disturbed", left)]}
-    doubts = list_doubts(decide(winner, loser, probe_faults=faults))
-    assert doubts == ([DoubtKind.FAULTY_PROBES] if is_doubted else [])
     doubts = list_doubts(decide(winner, disturb(loser, 1 - left)))
     assert doubts == ([DoubtKind.DISTURBED] if is_doubted else [])
 
@@ -289,11 +285,8 @@ def test_a_row_that_diverged_once_leaves_the_others_their_winner():
     assert (verdict.no_winner, verdict.winner.algorithm) == (None, "allreduce")
 
 
-def test_the_worst_fault_of_a_row_and_the_most_disturbed_row_count():
+def test_the_most_disturbed_row_counts():
     winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
-    faults = [ProbeFault(None, "was disturbed", left) for left in (0.9, 0.2)]
-    verdict = decide(winner, loser, probe_faults={loser[0].trial.id: faults})
-    assert list_doubts(verdict) == [DoubtKind.FAULTY_PROBES]
     verdict = decide(winner, disturb(loser, 0.9), disturb(make_runs("dasgd", 3.0), 0.5))
     assert [doubt.disturbance.worst_rank for doubt in verdict.doubt_causes] == [0.9]
 
@@ -389,16 +382,6 @@ def test_one_crash_among_unreadable_runs_is_a_failure():
     (crashed,) = make_runs("sgp", "crashed")
     unreadable = change(make_runs("allreduce", "crashed"), status="unreadable")
     assert decide([crashed], unreadable).no_winner is NoWinner.FAILED
-
-
-def test_a_disturbed_probe_is_a_doubt_only_if_its_worst_fault_could_win():
-    winner, loser = make_runs("sgp", 2.0), make_runs("allreduce", 8.0)
-    faults = [ProbeFault(None, "was disturbed", 0.9), ProbeFault(None, "failed")]
-    for count, doubts in (1, []), (2, [DoubtKind.FAULTY_PROBES]):
-        verdict = decide(
-            winner, loser, probe_faults={loser[0].trial.id: faults[:count]}
-        )
-        assert list_doubts(verdict) == doubts
 
 
 def test_one_open_lead_asks_for_the_repeats_of_the_row_with_the_fewest():

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
@@ -17,7 +18,7 @@ from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.warnings import overhead
 from dsgd_bench.report.warnings.checks import CHECKS, WarningContext, collect_warnings
 from dsgd_bench.spec.cell import CellSpec
-from dsgd_bench.study.pilot import record
+from dsgd_bench.trace.pilot_record import PilotRecord
 from tests.support.runs.known_runs import change, measured_row, with_settings
 from tests.support.runs.report_placement import placements
 from tests.support.runs.report_verdicts import make_runs
@@ -270,8 +271,8 @@ def test_a_target_is_early_below_1000_steps_above_8_ranks(
     tmp_path, ranks, steps, warns
 ):
     (tmp_path / "pilot").mkdir()
-    chosen = record.PilotRecord(0.5, 0.1, None, target_steps=steps)
-    record.write(tmp_path / "pilot" / "a.json", chosen)
+    chosen = PilotRecord(0.5, 0.1, None, target_steps=steps)
+    (tmp_path / "pilot" / "a.json").write_bytes(msgspec.json.encode(chosen))
     runs = with_settings(one_run(), {"problem.kind": "torch"})
     runs = change(runs, "trial", ranks=ranks, origins={"target": "pilot"})
     numbers = read_numbers(warn("early-target", runs, folder=tmp_path))

@@ -17,7 +17,6 @@ from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import plan
-from dsgd_bench.study.pilot import record
 from dsgd_bench.study.reuse import review, rule
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.trace import revision
@@ -127,20 +126,6 @@ def test_trials_of_other_commands_do_not_join_the_new_answer():
     Path("scale.txt").write_text("3.0")
     simulate()
     assert list(db.load("results").points["ranks"]) == [2]
-
-
-@pytest.mark.usefixtures("project")
-def test_a_pilot_belongs_to_the_data_on_which_it_ran():
-    def locate():
-        study = review.begin_command(db.read_study(STUDY), Path("results"))
-        record.store_state(Path("results"), study.trials[0])
-        return record.locate(Path("results"), study.trials, [])
-
-    first = locate()
-    Path("scale.txt").write_text("3.0")
-    assert locate() != first
-    Path("scale.txt").write_text("1")
-    assert locate() == first
 
 
 @pytest.mark.slow

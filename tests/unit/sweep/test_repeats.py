@@ -1,30 +1,25 @@
 """Adding repeats until differences are significant, and the resulting error rates."""
 
-import shutil
+from functools import cache
 from math import ceil
-from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench import report
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.api import sequential_testing
-from dsgd_bench.api.sequential_testing import (
-    UNCAPPED_REPEATS,
-    additional_trials,
-    run_until_significant,
-)
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report.answer.verdict import decide
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.outcomes import StudyOutcome
+from dsgd_bench.sweep import plan
+from dsgd_bench.sweep.experiment import Experiment
+from dsgd_bench.sweep.repeats import (
+    UNCAPPED_REPEATS,
+    additional_trials,
+)
+from dsgd_bench.sweep.stages import Run, drive
 from tests.support.runs import synthetic
 from tests.support.runs.timed_runs import (
     STUDIES,
@@ -33,8 +28,6 @@ from tests.support.runs.timed_runs import (
     summarize_runs,
     timed_run,
 )
-
-FOLDER = Path("toy")
 
 
 def on_grid(seconds, gap):
@@ -45,32 +38,22 @@ def on_grid(seconds, gap):
 @pytest.fixture
 def run_sequentially(monkeypatch):
     """Return the loop of ``--until-significant``, with results kept in memory."""
-    runs = []
-    selected = SimpleNamespace(rows=runs)
-    studies = [SimpleNamespace(folder=FOLDER, simulated=False, selected=selected)]
     monkeypatch.setattr(
-        report, "read_report", lambda *_, **__: SimpleNamespace(studies=studies)
-    )
-    monkeypatch.setattr(sequential_testing.printing, "print_stderr", lambda _: None)
-    monkeypatch.setattr(
-        sequential_testing,
-        "trial_id",
-        lambda each: labels(each.algorithm.kind, each.repeat).id,
+        "dsgd_bench.sweep.repeats.trial_id",
+        lambda trial: labels(trial.algorithm.kind, trial.repeat).id,
     )
 
     def loop(kinds, measure, repeats=6, most=30):
-        def execute(study):
-            runs.extend(measure(t.algorithm.kind, t.repeat) for t in study.trials)
-            return StudyOutcome(FOLDER, 0.0, Machine())
+        measure = cache(measure)
 
-        runs.clear()
-        trials = tuple(
-            cached_trial(kind, repeat=k) for kind in kinds for k in range(repeats)
-        )
-        sequential_testing.run_until_significant(
-            Study("toy", FOLDER, trials), execute, most
-        )
-        return summarize_runs(runs)
+        def obtain(batch):
+            return [
+                Run(metrics=measure(x.algorithm.kind, x.repeat)) for x in batch.trials
+            ]
+
+        first = [cached_trial(kind, repeat=k) for kind in kinds for k in range(repeats)]
+        answer = drive(plan.sweep(Experiment(first, max_repeats=most)), obtain)
+        return summarize_runs([measure(x.algorithm.kind, x.repeat) for x in answer])
 
     return loop
 
@@ -208,50 +191,28 @@ def test_significant_or_unrequested_configurations_get_no_repeats():
     )
 
 
-@pytest.mark.parametrize("spread", [0.0, 0.9])
+@pytest.mark.parametrize(("spread", "count"), [(0.0, 6), (0.9, 13)])
 @pytest.mark.slow
-def test_repeats_stop_at_significance_or_the_limit(spread, tmp_path, capsys):
-    rounds = []
+def test_repeats_stop_at_significance_or_the_limit(spread, count):
+    notes = []
 
-    def run(study):
-        rounds.append(len(study.trials))
-        for trial in study.trials:
-            synthetic.save(noisy_trace(trial, spread), tmp_path)
-        return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
+    @cache
+    def read(kind, repeat):
+        return Run(
+            metrics=summarize(noisy_trace(trials(kind, repeats=13)[repeat], spread))
+        )
 
-    study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
-    outcome, whole = run_until_significant(study, run, max_repeats=13)
-    kept = 6 if spread == 0.0 else 13
-    assert outcome.finished == sum(rounds) == len(whole.trials) == 2 * kept
-    assert "inconclusive so far: adpsgd" in capsys.readouterr().err
+    def obtain(batch):
+        notes.extend(batch.notes)
+        return [read(trial.algorithm.kind, trial.repeat) for trial in batch.trials]
 
-
-@pytest.mark.parametrize("spread", [0.0, 0.9])
-@pytest.mark.slow
-def test_rerun_after_a_kill_selects_the_same_trials(spread, tmp_path):
-    def run(study):
-        for trial in study.trials:
-            if not (tmp_path / trial_id(trial)).exists():
-                synthetic.save(noisy_trace(trial, spread), tmp_path)
-        return StudyOutcome(tmp_path, 0.0, Machine(), finished=len(study.trials))
-
-    study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
-    first = run_until_significant(study, run, max_repeats=8)[1].trials
-    assert len(first) > len(study.trials)
-    assert run_until_significant(study, run, max_repeats=8)[1].trials == first
-    for unfinished in (first[-1:], first[3::2]):
-        for trial in unfinished:
-            shutil.rmtree(tmp_path / trial_id(trial))
-        assert run_until_significant(study, run, max_repeats=8)[1].trials == first
+    experiment = Experiment(trials("allreduce", "adpsgd"), max_repeats=13)
+    answer = drive(plan.sweep(experiment), obtain)
+    assert len(set(map(trial_id, answer))) == len(answer) == 2 * count
+    assert notes[0] == "inconclusive so far: adpsgd; adding 10 trials"
 
 
-def test_no_repeats_after_a_failure_or_without_the_option(tmp_path):
-    study = Study("toy", tmp_path, tuple(trials("allreduce", "adpsgd")))
-
-    def left(most, **what):
-        outcome = StudyOutcome(tmp_path, 0.0, Machine(), **what)
-        return run_until_significant(study, lambda _: outcome, most) == (outcome, study)
-
-    assert left(9, failed=[(study.trials[0], "why")])
-    assert left(9, locked=1)
-    assert left(None, finished=2)
+def test_only_the_option_adds_repeats():
+    requested = trials("allreduce", "adpsgd")
+    assert plan.has_one_batch(Experiment(requested))
+    assert not plan.has_one_batch(Experiment(requested, max_repeats=9))
