@@ -36,14 +36,13 @@ class Submission:
         The file that `machine` was read from.
     results : Path
         Absolute path of the parent directory of the study's results folder.
-    confirms : bool
-        Whether the jobs of the largest size go on to confirm their leads.
-    unpiloted : Study, optional
-        The study without its pilot's choices, if the command replaces earlier ones.
-    is_chained : bool
-        Whether an earlier job of the same command submits these jobs.
-    study_copy : Path, optional
-        That job's copy of the study file, which takes the place of the original.
+    line : str
+        The user's command line.
+    options : tuple of str
+        Its options that do not change the study, such as ``--confirm``.
+    reservation : str
+        If a job of the same command submits these jobs, the key under which the
+        command has kept its place in the record of commands.
     """
 
     study: Study
@@ -51,10 +50,14 @@ class Submission:
     machine: Machine
     machine_file: Path
     results: Path
-    confirms: bool = False
-    unpiloted: Study | None = None
-    is_chained: bool = False
-    study_copy: Path | None = None
+    line: str = ""
+    options: tuple[str, ...] = ()
+    reservation: str = ""
+
+    @property
+    def confirms(self) -> bool:
+        """Whether the command has ``--confirm``."""
+        return "--confirm" in self.options
 
     @property
     def folder(self) -> Path:
@@ -87,21 +90,21 @@ class Submission:
         )
 
 
-class PilotWork(NamedTuple):
-    """The content of a pilot's job; see `study.submission.pilot_job`.
+class PlanWork(NamedTuple):
+    """The content of a job that lists no trials; see `study.submission.plan_job`.
 
     Attributes
     ----------
+    task : str
+        ``sweep``, ``pilot`` or ``tuning``.
     trials : tuple of Trial
-        The study's trials before the pilot.
-    options : tuple of str
-        Options for the job's ``submit``.
+        All trials of the study, before the plan's choices.
     request : str
         The job's request as JSON.
     """
 
+    task: str
     trials: tuple[Trial, ...]
-    options: tuple[str, ...]
     request: str
 
 
@@ -125,10 +128,12 @@ class TrialGroup:
         Estimated size of all results; None if any trial has no estimate.
     checkpoint_bytes : float
         Estimated peak size of one job's checkpoints.
-    confirms : bool
-        Whether the job runs with ``--confirm``.
-    pilot : PilotWork, optional
-        The content of a pilot's job. Then `trials` only gives its size.
+    plan : PlanWork, optional
+        The content of a job that chooses its trials. Then `trials` only gives its size.
+    is_awaited : bool
+        Whether the jobs that are submitted after this one need its runs.
+    after : tuple of str
+        The ids of the jobs that must have succeeded before this one starts.
     """
 
     trials: tuple[Trial, ...]
@@ -138,8 +143,9 @@ class TrialGroup:
     may_add_memory: bool = True
     result_bytes: float | None = None
     checkpoint_bytes: float = 0.0
-    confirms: bool = False
-    pilot: PilotWork | None = None
+    plan: PlanWork | None = None
+    is_awaited: bool = False
+    after: tuple[str, ...] = ()
 
     @property
     def ranks(self) -> int:
@@ -233,8 +239,8 @@ class TrialGroup:
                 f"increase {self.batch.limit_keys}, or submit again for the remaining "
                 "trials"
             )
-        work = "pilot's runs" if self.pilot else pluralize(len(self.trials), "trial")
-        verb = "takes" if len(self.trials) == 1 and not self.pilot else "take"
+        work = self.plan.task if self.plan else pluralize(len(self.trials), "trial")
+        verb = "takes" if self.plan or len(self.trials) == 1 else "take"
         return (
             f"the {work} on {pluralize(self.ranks, 'rank')} {verb} about "
             f"{self.seconds:.0f} s in total, more than {starts} x ({self.batch.seconds}"

@@ -19,7 +19,6 @@ from markupsafe import Markup
 
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import files
 
 SCRIPT_FILE, TRIALS_FILE, MACHINE_FOLDER = "job.sh", "trials.txt", "machine"
 """Names in a job's folder: the script, the trial list and the machine file's folder."""
@@ -59,36 +58,13 @@ def render_template(template: Path, variables: Mapping[str, Any]) -> str:
         keep_trailing_newline=True,
     )
     try:
-        script = environment.get_template(template.name).render(variables)
+        return environment.get_template(template.name).render(variables)
     except jinja2.TemplateError as error:
         path = getattr(error, "filename", None) or template
         line = f", line {error.lineno}" if hasattr(error, "lineno") else ""
         raise ConfigError(
             f"the template {path}{line} cannot be used: {error.message}"
         ) from None
-    return _add_confirmation(script) if variables.get("confirms") else script
-
-
-def _add_confirmation(script: str) -> str:
-    """Add ``--confirm`` to a script, which may come from a site's own template."""
-    if not _RUN_COMMAND.search(script):
-        raise ConfigError(
-            "the template has no line with `dsgd_bench run`: submit without --confirm, "
-            "and add that option once the jobs have finished"
-        )
-    return _RUN_COMMAND.sub(
-        lambda match: match[0].replace(f"{match[1]} run", f"{match[1]} run --confirm"),
-        script,
-    )
-
-
-def confirms_leads(folder: Path) -> bool:
-    """Return whether the script in a job's folder runs with ``--confirm``."""
-    try:
-        script = files.read_text(folder / SCRIPT_FILE)
-    except (OSError, ValueError):
-        return False
-    return any(" --confirm" in match[0] for match in _RUN_COMMAND.finditer(script))
 
 
 def replace_command(
@@ -134,7 +110,6 @@ def template_variables(
         "study_file": study_copy_path(submission),
         "machine_file": submission.machine_file.name,
         "changes": submission.changes,
-        "confirms": group.confirms,
     }
 
 

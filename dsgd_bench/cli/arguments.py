@@ -166,7 +166,7 @@ def format_command_line(arguments: argparse.Namespace) -> str:
 
     if environment.is_rank():
         return ""
-    omitted = ("--rerun-disturbed", "--failed", "--pilot-job=")
+    omitted = ("--rerun-disturbed", "--failed")
     words = [x for x in arguments.command_words if not x.startswith(omitted)]
     return shlex.join(["dsgd-bench", *words])
 

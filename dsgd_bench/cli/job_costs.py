@@ -28,7 +28,7 @@ def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
         table.add_row(
             str(group.ranks),
             str(group.nodes),
-            "pilot" if group.pilot else str(len(group.trials)),
+            group.plan.task if group.plan else str(len(group.trials)),
             str(group.jobs),
             format_duration(group.batch.seconds),
             "unknown" if group.seconds is None else format_duration(group.seconds),
@@ -45,11 +45,10 @@ def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
 
 
 def _describe_totals(groups: Sequence[TrialGroup]) -> Iterator[str]:
-    count = sum(len(group.trials) for group in groups if not group.pilot)
-    trials = pluralize(count, "trial")
-    if any(group.pilot for group in groups):
-        trials += " and their pilot"
-    yield f"{trials}, {_describe_hours(groups, 'core', lambda group: group.cores)}"
+    work = pluralize(sum(len(group.trials) for group in groups), "trial")
+    if any(group.plan for group in groups):
+        work = pluralize(len(groups), "job")
+    yield f"{work}, {_describe_hours(groups, 'core', lambda group: group.cores)}"
     if any(group.gpus for group in groups):
         yield _describe_hours(groups, "GPU", lambda group: group.gpus)
     if any(group.batch.exclusive for group in groups):
@@ -97,9 +96,9 @@ def _describe_disk_use(groups: Sequence[TrialGroup]) -> str:
 def _describe_assumptions(groups: Sequence[TrialGroup]) -> Iterator[str]:
     from dsgd_bench.study.submission import gpu_estimate
 
-    if any(group.pilot for group in groups):
-        yield "the pilot's job submits the next jobs, with the settings that it finds"
-    trials = [trial for group in groups if not group.pilot for trial in group.trials]
+    if any(group.is_awaited for group in groups[:-1]):
+        yield "the other jobs wait for the first one, because they need its runs"
+    trials = [trial for group in groups for trial in group.trials]
     if any(map(gpu_estimate.applies_to, trials)):
         yield gpu_estimate.NOTE
     if any(trial.measure.stop_at_target for trial in trials):

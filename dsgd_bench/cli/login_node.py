@@ -1,4 +1,4 @@
-"""Protection of a login node from a long pilot or search."""
+"""Protection of a login node from the long searches of ``--tune``, and their pilot."""
 
 import argparse
 
@@ -49,6 +49,6 @@ def check_duration(
     printing.print_stderr(f"dsgd-bench: {work} takes {duration}, so it runs in a job")
     ranks = max(trial.mpi_ranks for trial in study.trials)
     setup = TuningSetup(arguments.results, machine=machine)
-    if not (arguments.tune and searches_on_mpi(study, setup)):
+    if not searches_on_mpi(study, setup):
         ranks = min(ranks, slurm.ranks_per_node)
     raise JobDueError(ranks)

@@ -91,9 +91,6 @@ def _load_study(
     from dsgd_bench.config.cells import candidates
     from dsgd_bench.study import allocation, loader
 
-    if "submitted_study" in arguments:  # in a pilot's job
-        submitted: Study = arguments.submitted_study
-        return submitted
     size_option.select_sweep_size(arguments)
     benchmark_options.check_benchmark_options(arguments)
     node_options.check_node_options(arguments)
@@ -148,7 +145,6 @@ def _prepare_study(
         describe_site(arguments),
         fits_job=fit_job and not selects,
         fits_hardware=not selects,
-        is_fitted="submitted_study" in arguments,
     )
     for key in ("ranks", "nodes") if study.tables else ():
         sizes = prepared.tables["study"].get(key)

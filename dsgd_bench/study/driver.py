@@ -16,7 +16,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import StoppedError, TraceError
+from dsgd_bench.errors import LaunchError, StoppedError, TraceError
 from dsgd_bench.io import machine_faults, printing
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.job import Job
@@ -69,6 +69,8 @@ class Place:
         Whether the trials run on the ranks of this MPI job, which a failure ends.
     reruns_disturbed : bool
         Whether the disturbed runs of earlier commands are repeated.
+    max_ranks : float
+        The size of a batch job. Larger runs are left to the job that it has waited for.
     announce : callable
         Receives each line of output.
     """
@@ -79,6 +81,7 @@ class Place:
     record: Record = lambda _: nullcontext()
     is_in_job: bool = False
     reruns_disturbed: bool = False
+    max_ranks: float = math.inf
     announce: Callable[[str], None] = printing.print_stderr
 
 
@@ -142,7 +145,7 @@ class Driver:
         if batch.purpose is Purpose.ANSWER:
             return self._obtain_answer(batch)
         # Only the runs of the answer are worth the space of their models.
-        due = [_without_models(trial) for trial in batch.trials]
+        due = [without_models(trial) for trial in batch.trials]
         runs = self._obtain_aside({trial_id(x): x for x in due}, batch.purpose)
         return [runs[trial_id(trial)] for trial in due]
 
@@ -155,8 +158,9 @@ class Driver:
                 _copy_run(self._places.of(trial), places[name])
             if self._has_failed_for_good(places[name]):
                 failures[name] = places[name].reason
-        skipped: set[str] = set()
-        remaining = [trial for name, trial in due.items() if name not in failures]
+        skipped = {x for x in due if due[x].mpi_ranks > self._place.max_ranks}
+        failures |= _read_larger_runs([places[name] for name in skipped])
+        remaining = [due[x] for x in due if x not in failures and x not in skipped]
         while remaining:
             outcome = self._execute_aside(remaining, purpose)
             skipped.update(map(trial_id, outcome.skipped))
@@ -276,10 +280,22 @@ class Driver:
                 folder.omit(omitted.reason)
 
 
-def _without_models(trial: Trial) -> Trial:
+def without_models(trial: Trial) -> Trial:
+    """Return a trial as it runs outside the answer."""
     return structs.replace(
         trial, measure=structs.replace(trial.measure, save_models=False)
     )
+
+
+def _read_larger_runs(folders: Sequence[TrialFolder]) -> dict[str, str]:
+    """Return the failures among the runs for which this job has too few ranks."""
+    for folder in folders:
+        if not has_ended(folder):
+            raise LaunchError(
+                f"this job has too few ranks for the missing run {folder.path}: submit "
+                "the study again"
+            )
+    return {folder.name: folder.reason for folder in folders if folder.has_failed}
 
 
 def _read(

@@ -65,14 +65,12 @@ def prepare_study(
     *,
     fits_job: bool = False,
     fits_hardware: bool = True,
-    is_fitted: bool = False,
 ) -> Study:
     """Return a study with its sizes, device, forms, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
     would share GPUs or cores, and all but the largest size of a sweep that races.
-    A study that `is_fitted` keeps its sizes and its device, as in the job of its pilot.
     Inside an MPI job, this is collective.
 
     Raises
@@ -87,7 +85,7 @@ def prepare_study(
     if site.nodes_of == "job":
         machine = requested_gpus.add_job_gpus(machine)
 
-    if is_measured and not is_fitted:
+    if is_measured:
         if site.trains:
             is_new_job = site.nodes_of == "machine"
             requested_gpus.check_job_uses_gpus(study, machine, is_new_job=is_new_job)

@@ -54,10 +54,23 @@ def has_one_batch(experiment: Experiment) -> bool:
     return next(sweep(experiment)).is_last
 
 
+def needs_largest_size(experiment: Experiment) -> bool:
+    """Return whether the smaller sizes take their learning rates from the largest."""
+    if experiment.selection == "race" and not experiment.races_all_sizes:
+        return True
+    trials = (*experiment.fixed, *experiment.candidates)
+    return any(_is_added(trial, experiment) for trial in trials)
+
+
+def _is_added(trial: Trial, experiment: Experiment) -> bool:
+    has_pilot = experiment.find_reference(trial) is not None
+    return contest.lacks_shipped_rate(trial) and not has_pilot
+
+
 def _list_sizes(experiment: Experiment) -> list[list[Trial]]:
     """Return the candidates of each size that is needed, the largest first."""
     needed = {experiment.only_size}
-    if experiment.selection == "race" and not experiment.races_all_sizes:
+    if needs_largest_size(experiment):
         needed.add(experiment.largest_size)
     ordered = sorted(experiment.candidates, key=lambda x: (-x.mpi_ranks, trial_id(x)))
     sizes = group_by(ordered, lambda trial: trial.mpi_ranks)
@@ -114,8 +127,7 @@ def _tune_added_algorithms(
     def name_algorithm(trial: Trial) -> Hashable:
         return trial.cell.problem, trial.cell.row or repr(trial.algorithm)
 
-    added = [x for x in trials if contest.lacks_shipped_rate(x)]
-    added = [x for x in added if experiment.find_reference(x) is None]
+    added = [trial for trial in trials if _is_added(trial, experiment)]
     rows = group_by(added, name_algorithm)
     replaced = {}
     for row, tuned in zip(

@@ -59,13 +59,13 @@ def record(
     update_list(results / study.name, study.trials, extends=extends)
 
 
-def reserve(folder: Path, key: str, *, is_part: bool) -> None:
-    """Make a command the latest one, although a pilot's job has yet to give its trials.
+def reserve(folder: Path, keys: Sequence[str], *, is_part: bool) -> None:
+    """Make a command the latest one, although its jobs have yet to give its trials.
 
     The arguments and the errors are those of `record` and `command_record.reserve`.
     """
     with suppress(OSError), lock_records(folder):
-        command_record.reserve(folder, key)
+        command_record.reserve(folder, keys)
     update_list(folder, extends=is_part)
 
 

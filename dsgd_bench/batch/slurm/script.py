@@ -54,8 +54,14 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
         variables["options"] = (*spec.options, request.option)
     text = script.render_template(template, variables)
     options.check_script(text, template.name, group.jobs)
-    # The first job has waited, and Slurm rejects a dependency that it has forgotten.
-    return options.remove_dependencies(text) if submission.is_chained else text
+    if group.after or submission.reservation:
+        # The first job has waited, and Slurm rejects a dependency that it forgot.
+        text = options.remove_dependencies(text)
+    if group.after:
+        dependency = f"#SBATCH --dependency=afterok:{':'.join(group.after)}\n"
+        dependency += "#SBATCH --kill-on-invalid-dep=yes\n"
+        text = text.replace("\n#SBATCH ", f"\n{dependency}#SBATCH ", 1)
+    return text
 
 
 def assign_cores(submission: Submission, group: TrialGroup) -> TrialGroup:

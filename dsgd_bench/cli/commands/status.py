@@ -80,7 +80,7 @@ def print_status(status: StatusSummary) -> None:
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
         table.add_row(str(count), state, status.explanation(state))
-    if status.counts or not status.jobs:  # a pilot's job has no trials
+    if status.counts or not status.jobs:  # a plan's job lists no trials
         console.print(table)
     lines = [f"missing {trials}" for trials in status.missing]
     lines += (_format_epoch(*status.trials[n], e) for n, e in status.epochs.items())
@@ -103,8 +103,8 @@ def print_status(status: StatusSummary) -> None:
                 "ended" if is_done else state,
                 str(record.ranks),
                 str(record.nodes),
-                str(len(states)),
-                str(status.count_finished(index)),
+                str(len(states)) if states else "",
+                str(status.count_finished(index)) if states else "",
                 record.submitted,
             )
         console.print(table)

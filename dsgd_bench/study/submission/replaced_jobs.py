@@ -1,4 +1,4 @@
-"""Active jobs whose trials or pilot a later command has replaced."""
+"""Active jobs whose trials a later command has replaced."""
 
 from collections import defaultdict
 from contextlib import suppress
@@ -6,10 +6,10 @@ from pathlib import Path
 
 from dsgd_bench.analysis.selection.folder import list_replaced, list_withdrawn
 from dsgd_bench.batch import records, registry, states
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
+from dsgd_bench.batch.groups import Submission
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.submission import pilot_job
+from dsgd_bench.study.submission import plan_job
 from dsgd_bench.trace import command_record
 
 ActiveJobs = dict[Path, records.JobRecord]
@@ -26,10 +26,13 @@ def describe_replaced_jobs(
     return _describe(submission, active, withdrawn)
 
 
-def describe_before_pilot(submission: Submission) -> list[str]:
-    """Return such lines for a command whose trials have the pilot's likely choices."""
-    job_records = records.read_records(submission.folder / JOBS_FOLDER)
-    active = _select_active(job_records, registry.query_states(job_records))
+def describe_before_answer(
+    submission: Submission,
+    job_records: dict[Path, records.JobRecord],
+    job_states: dict[Path, str],
+) -> list[str]:
+    """Return such lines for a command whose plan has yet to choose its trials."""
+    active = _select_active(job_records, job_states)
     withdrawn: set[str] = set()
     with suppress(TraceError):  # a damaged record withdraws nothing
         if any(record.trials for record in active.values()):
@@ -59,7 +62,7 @@ def _describe(
         if record.trials:
             own, replaced = set(record.trials), withdrawn
         else:
-            own, replaced = _compare_pilot(path, submission.unpiloted)
+            own, replaced = _compare_plan(path, submission)
         if own & replaced:
             by_queue[record.system, record.cluster].append(record.job)
             if own - replaced:
@@ -78,16 +81,17 @@ def _describe(
     return lines
 
 
-def _compare_pilot(folder: Path, latest: Study | None) -> tuple[set[str], set[str]]:
-    """Return the ids of a pilot job's trials, and of those that `latest` replaces.
+def _compare_plan(folder: Path, submission: Submission) -> tuple[set[str], set[str]]:
+    """Return the ids of a plan job's trials, and of those that a submission replaces.
 
-    Both studies are compared without their pilots' choices, which may be unknown.
+    Both studies are compared without their plans' choices, which may be unknown.
     """
-    if latest is None:
+    if submission.reservation:  # it need not be the latest command
         return set(), set()
     try:
-        study = pilot_job.read_request(folder).study
+        request = plan_job.read_request(folder)
     except ConfigError:  # its job reports that
         return set(), set()
-    earlier = command_record.describe(study)
-    return earlier.list_ids(), list_replaced([earlier, command_record.describe(latest)])
+    commands = [command_record.describe(x) for x in (request.study, submission.study)]
+    own = request.list_trials() if request.task == "sweep" else request.study.trials
+    return set(map(trial_id, own)), list_replaced(commands)

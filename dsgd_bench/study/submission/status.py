@@ -11,13 +11,13 @@ from pathlib import Path
 
 from dsgd_bench.algorithms import BALANCED
 from dsgd_bench.analysis.selection.folder import list_withdrawn, read_missing
-from dsgd_bench.batch import records, registry, script, states
+from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import has_earlier_rule, trial_id, unhashed_id
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.errors import AccessError, LaunchError, TraceError
-from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.io.trial_folder import (
     INTERRUPTED,
     TrialFolder,
@@ -26,8 +26,7 @@ from dsgd_bench.io.trial_folder import (
 )
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, running_commands
-from dsgd_bench.study.pilot.stored_runs import count_finished
-from dsgd_bench.study.reuse import adoption
+from dsgd_bench.study.reuse import adoption, review
 from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.submission import submit
 from dsgd_bench.trace import checkpoint, pending, trials, user_loop
@@ -207,11 +206,7 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     elif "missing" in status.counts:
         _mention_other_trials(status, index, _index_stored_trials(folder, job_records))
     if job_records and not list(job_records.values())[-1].trials:
-        runs = pluralize(count_finished(folder), "run")
-        status.notes += (
-            f"the last job is the pilot's, which has finished {runs}, and submits the "
-            "trials at its end; if that job has ended, read its log and submit again",
-        )
+        status.notes += (_describe_plan_progress(status),)
     status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):
@@ -226,7 +221,7 @@ def _collect_job_states(
 ) -> defaultdict[str, set[str]]:
     """Return the states of each trial's jobs.
 
-    A job chooses its confirming trials itself, so its record does not list them.
+    The record of a plan's job lists no trials, so it has the others of its size.
     """
     states_by_trial: defaultdict[str, set[str]] = defaultdict(set)
     for path, record in job_records.items():
@@ -234,11 +229,23 @@ def _collect_job_states(
             states_by_trial[name].add(job_states[path])
     unlisted = index.keys() - states_by_trial.keys()
     for path, record in job_records.items():
-        if states.is_active(job_states[path]) and script.confirms_leads(path):
+        if states.is_active(job_states[path]) and not record.trials:
             for name in unlisted:
                 if pending.read_ranks(index[name][0]) == record.ranks:
                     states_by_trial[name].add(job_states[path])
     return states_by_trial
+
+
+def _describe_plan_progress(status: StatusSummary) -> str:
+    """Return a note on the runs with which a plan's jobs choose their trials."""
+    counts = []
+    for name in trials.PILOT_RUNS, trials.PROBES, trials.SEARCHES:
+        if count := sum(x.ready.exists() for x in trials.find(status.folder / name)):
+            counts.append(pluralize(count, review.NOUNS[name]))
+    note = f"finished to choose the trials: {join_names(counts or ['no runs'])}"
+    if any(states.is_active(state) for _, state in status.jobs):
+        return f"{note}; a job's trials are listed once it has chosen them"
+    return f"{note}; if a size has no answer, read its job's log and submit again"
 
 
 def _mark_waiting(status: StatusSummary) -> None:
@@ -288,6 +295,7 @@ def _explain_job_states(status: StatusSummary) -> Iterator[str]:
 
     for record, state in status.jobs:
         has_open_trials = any(last_job.get(name) is record for name in record.trials)
+        has_open_trials |= not record.trials and record is status.jobs[-1][0]
         if state == states.PENDING or (has_open_trials and state != UNAVAILABLE):
             system = registry.SYSTEMS[record.system]
             if reason := system.explain_state(record, state):

@@ -1,0 +1,72 @@
+"""The job in which ``submit --tune`` runs long searches, and then submits the study."""
+
+import argparse
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from dsgd_bench.batch import records, registry, states
+from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
+from dsgd_bench.cli import login_node
+from dsgd_bench.cli.study_input import read_named_study
+from dsgd_bench.cli.tune_option import replace_with_tuned, tune_and_print
+from dsgd_bench.errors import LaunchError
+from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.submission import plan_job, plan_submission, replaced_jobs, submit
+from dsgd_bench.sweep import pilot
+from dsgd_bench.trace import pending
+
+
+def tune_or_queue(submission: Submission, arguments: argparse.Namespace) -> bool:
+    """Point `arguments` at the tuned study; return false if a job will tune it."""
+    study = submission.study
+    try:
+        if next(pilot.calibrate(read_experiment(study)), None):
+            login_node.check_duration(
+                arguments, study, submission.machine, "the pilot", None
+            )
+        replace_with_tuned(arguments)
+    except login_node.JobDueError as due:
+        untuned = replace(submission, study=read_named_study(arguments))
+        _queue(untuned, due.ranks, is_part=bool(arguments.nodes))
+        return False
+    return True
+
+
+def _queue(submission: Submission, ranks: int, *, is_part: bool) -> None:
+    request = plan_job.build_request(submission, "tuning", ranks)
+    with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
+        pending.reserve(submission.folder, [request.key], is_part=is_part)
+        jobs = records.read_records(submission.folder / JOBS_FOLDER)
+        job_states = registry.query_states(jobs)
+        active = {k: x for k, x in jobs.items() if states.is_active(job_states[k])}
+        if holder := plan_submission.find_holder(submission, request, active):
+            printing.print_line(f"nothing to submit: {holder[1]}")
+        else:
+            group = plan_job.build_group(submission, request)
+            (record,) = submit.submit_groups(submission, [group])
+            printing.print_line(
+                f"job {record.job}: the tuning on {pluralize(record.ranks, 'rank')}, "
+                f"nodes: {record.nodes}; it then submits the trials. If it ends "
+                "earlier, as after its last restart, submit again."
+            )
+    printing.print_lines(
+        replaced_jobs.describe_before_answer(submission, jobs, job_states)
+    )
+
+
+@contextmanager
+def tune_in_job(arguments: argparse.Namespace) -> Iterator[plan_job.PlanRequest]:
+    """Tune the study of this job and point `arguments` at it; the block submits it."""
+    with plan_job.restore(arguments.tuning_job) as request:
+        _, arguments.study = tune_and_print(request.study, arguments, None, None)
+        try:
+            yield request
+        except LaunchError as error:
+            raise LaunchError(
+                f"this job cannot submit the next ones ({error}). If compute nodes may "
+                "not submit jobs, submit the tuned study on the login node: "
+                f"{arguments.study}"
+            ) from None
