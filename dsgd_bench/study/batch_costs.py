@@ -45,7 +45,7 @@ class RunCosts:
         trial = structs.replace(trial, seed=self._seed, repeat=0)
         key = trial.to_json()
         if key not in self._costs:
-            if not gradient_time.mean_seconds(trial.compute):
+            if trial.compute.mode == "measured":
                 plain = self.find_gradient_seconds() or ASSUMED_SECONDS
                 scaled = plain * trial.rank_batch / self._plain.rank_batch
                 seconds = _find_seconds(trial) or scaled
