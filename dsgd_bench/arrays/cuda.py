@@ -180,13 +180,6 @@ class Gpu(Device):
         limit: int = pool.get_limit()
         return min(share, limit - int(pool.used_bytes())) if limit else share
 
-    def vector_capacity(self) -> int:
-        """Return the bytes that this rank's pool can hold, without freeing any."""
-        pool = cupy.get_default_memory_pool()
-        capacity: int = cupy.cuda.runtime.memGetInfo()[0] // self.sharing
-        capacity += pool.total_bytes()
-        return min(capacity, pool.get_limit() or capacity)
-
     def _check_precision(self) -> None:
         if self.precision in ("mixed", "float16"):  # every GPU supports this autocast
             return

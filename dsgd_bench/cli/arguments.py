@@ -91,7 +91,6 @@ def add_study_arguments(
         gather_gpus=tuple,
         gather_places=tuple,
         fitted_sizes=(),
-        pilot_seconds=0.0,
         shorthands={},
         node_gpus=None,
         node_bandwidth=None,

@@ -219,12 +219,14 @@ def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:
     from dsgd_bench.cli.failure_advice import rate_warning
     from dsgd_bench.config.naming import label
 
+    # The plan has yet to choose the budget of a candidate.
+    fixed = [cost for cost in costs if not cost.trial.cell.role]
     messages = [
         budget_warning(c.trial, label(c.trial.algorithm), c.max_steps, c.samples)
-        for c in costs
+        for c in fixed
         if not c.trial.is_lengthened
     ]
-    messages += (rate_warning(cost.trial, cost.samples) for cost in costs)
+    messages += (rate_warning(cost.trial, cost.samples) for cost in fixed)
     messages += (
         stand_in.describe_limit(cost.trial.flat(), cost.trial.mpi_ranks)
         for cost in costs

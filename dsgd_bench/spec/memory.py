@@ -12,9 +12,6 @@ MIN_SNAPSHOTS = 3
 PROVENANCE_KEY = "snapshot_budget"
 """Key of the `SnapshotBudget` in the provenance of a trace."""
 
-GPU_CAPACITY_KEY = "gpu_vector_capacity"
-"""Key there of the bytes that rank 0's GPU has for vectors, beside the activations."""
-
 
 class MemoryDemand(Struct, frozen=True, forbid_unknown_fields=True):
     """The memory that a trial needs, counted in model-sized vectors.

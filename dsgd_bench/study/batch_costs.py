@@ -73,11 +73,11 @@ class RunCosts:
         """Return the seconds in which some processes simulate the batches, if known."""
         total = 0.0
         for batch in batches:
-            trials = [self.estimate(trial).trial for trial in batch.trials]
+            trials = [self.estimate(x).trial for x in batch.trials if x.trains]
             estimates = durations.estimate_trials(trials, self.machine)
             if None in estimates:
                 return None
-            total += sum(filter(None, estimates)) / min(processes, len(trials))
+            total += sum(filter(None, estimates)) / min(processes, len(batch.trials))
         return total
 
 

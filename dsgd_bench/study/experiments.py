@@ -196,7 +196,10 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     )
     if example.network:
         compute = structs.replace(compute, mode="emulated", seconds=NOMINAL_SECONDS)
-    settings = {communication.KEY: "bfloat16"} if ranks > 1 else {}
+    kind = BASELINE
+    settings: dict[str, object] = {communication.KEY: "bfloat16"} if ranks > 1 else {}
+    if ranks > 1 and own.device != "cpu":  # GPUs would otherwise wait for the links
+        kind, settings["buckets"] = OVERLAPPED_BASELINE, forms.BUCKETS
     problem = structs.replace(
         example.problem, batch=example.rank_batch, shards=ShardsSpec()
     )
@@ -209,7 +212,7 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     trial = Trial(
         ranks=ranks,
         seed=example.seed - example.repeat,
-        algorithm=_build_algorithm(BASELINE, settings),
+        algorithm=_build_algorithm(kind, settings),
         optimizer=_choose_first_optimizer(example, study),
         problem=problem,
         compute=compute,

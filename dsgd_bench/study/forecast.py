@@ -14,6 +14,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ScheduleSpec, Study, Trial
 from dsgd_bench.study import transfer_time
 from dsgd_bench.study.batch_costs import RunCosts
+from dsgd_bench.study.driver import without_models
 from dsgd_bench.study.durations import STOPPED_BUDGET
 from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.run_reader import read_run
@@ -144,7 +145,7 @@ class _Rehearsal:
         due = []
         for trial, folder in zip(batch.trials, folders, strict=True):
             is_shown = batch.purpose is Purpose.ANSWER
-            run = trial if is_shown else _without_models(trial)
+            run = trial if is_shown else without_models(trial)
             if folder is None and trial_id(run) not in self._seen:
                 due.append(run)
             self._seen.add(trial_id(run))
@@ -157,7 +158,7 @@ class _Rehearsal:
         if purpose is Purpose.ANSWER:
             folder = self._answer.of(trial)
         else:
-            name = trial_id(_without_models(trial))
+            name = trial_id(without_models(trial))
             folder = TrialFolder(self._folder / purpose / name)
         return folder if folder.is_settled else None
 
@@ -215,11 +216,6 @@ class _Rehearsal:
         """Return the samples that a trial's budget allows."""
         steps = self._costs.estimate(trial).max_steps or 0.0
         return steps * count_workers(trial) * trial.mean_step_batch
-
-
-def _without_models(trial: Trial) -> Trial:
-    measure = structs.replace(trial.measure, save_models=False)
-    return structs.replace(trial, measure=measure)
 
 
 def _identify_form(trial: Trial) -> Hashable:
