@@ -1,4 +1,4 @@
-"""The cost of a workload's sweep, and the advice to train only its contenders."""
+"""The cost of a workload's sweep."""
 
 import re
 import shlex
@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.study import durations, problem_cache, runner
-from dsgd_bench.study.pilot import calibration
+from dsgd_bench.study import problem_cache
 
 pytestmark = pytest.mark.slow
 
@@ -41,67 +40,28 @@ def plan(line, capsys):
     return capsys.readouterr().out
 
 
-@pytest.mark.parametrize(
-    "emulation", ["--gradient-time 2s", "--gradient-time=2s --probe-forms --verbose"]
-)
-def test_the_advised_command_uses_the_gpus_and_has_its_cost(emulation, capsys):
-    output = plan(f"{SWEEP} --machine slurm-gpu --nodes 1,2 {emulation}", capsys)
-    assert output.startswith("study sweep: ")
-    assert ("applied settings" in output) == ("--verbose" in emulation)
-    hours, command = re.search(r"takes ([\d.]+) GPU-hours.*\n +(.*)", output).groups()
-    advised = f"{SWEEP} --machine slurm-gpu --contenders --nodes 2"
-    assert command == f"dsgd-bench submit {advised}"
-
-    output = plan(f"{advised} --gradient-time 2s", capsys)
-    assert f"per gradient: {hours} GPU-hours" in output
-    assert re.search(r"pilot .*, probes .*, searches .*, trials ", output)
-    assert "dsgd-bench submit" not in output
+def test_a_given_gradient_time_stands_for_that_of_the_gpus(capsys):
+    output = plan(f"{SWEEP} --machine slurm-gpu --nodes 2 --gradient-time 2s", capsys)
+    assert "GPU memory per rank" in output
+    # Six rates take 160 steps, and three seeds 240, on eight GPUs.
+    pilot = float(re.search(r"pilot ([\d.]+) \(9 runs\)", output)[1])
+    training = (6 * 160 + 3 * 240) * 2 * 8 / 3600
+    assert training < pilot < 3 * training
 
 
-@pytest.mark.parametrize(
-    "options",
-    ["--nod 1,2 --grad 2s --verb", "--nodes 1,2 --ranks 8 --gradient-time 5s"],
-)
-def test_the_advice_drops_abbreviations_and_options_of_plan(options, capsys):
-    output = plan(f"{SWEEP} --machine slurm-gpu {options}", capsys)
-    advised = f"{SWEEP} --machine slurm-gpu --contenders --nodes 2"
-    assert f"dsgd-bench submit {advised}\n" in output
-
-
-def test_confirming_repeats_two_trials_on_six_seeds(capsys):
-    line = f"{SWEEP} {WRITTEN} --gradient-time 0.9s --set study.ranks=2"
-    output = plan(f"{line} --confirm", capsys)
-    # With the control, three trials take 1,000 steps on two ranks.
-    assert re.search(r"trials .* \(3 runs\), confirmation .* \(12 runs\)", output)
+def test_four_seeds_of_both_sides_take_a_written_budget(capsys):
+    output = plan(f"{SWEEP} {WRITTEN} --gradient-time 0.9s --set study.ranks=2", capsys)
+    runs = int(re.search(r"race [\d.]+ \((\d+) runs\)", output)[1])
+    assert runs >= 2 * 4 + 1  # the control runs once
     training = float(re.search(r"training ([\d.]+)", output)[1])
-    assert training == pytest.approx((3 + 12) * 2 * 900 / 3600, rel=0.01)
-    assert "--contenders" in output
-
-    output = plan(line, capsys)  # it takes less than an hour
-    assert "--confirm adds" in output
-    assert "--contenders" not in output
+    assert training == pytest.approx(runs * 2 * 900 / 3600, rel=0.02)
 
 
-def test_the_runs_of_the_searches_are_charged_no_launch(monkeypatch, capsys):
-    monkeypatch.setattr(durations, "TORCH_IMPORT_SECONDS", 36_000.0)
-    line = f"{SWEEP} --contenders --gradient-time 4ms --set study.ranks=2"
-    hours = dict(re.findall(r"(searches|trials) ([\d.]+) \(", plan(line, capsys)))
-    assert float(hours["searches"]) < 10 < float(hours["trials"])
-
-
-@pytest.mark.parametrize("written", ["", WRITTEN])
-def test_run_advises_once_before_anything_trains(written, monkeypatch, capsys):
-    def stop(*_, **__):
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(calibration, "_run_pilot", stop)
-    monkeypatch.setattr(runner, "run_study", stop)
-    line = f"run {SWEEP} {written} --gradient-time 5s --set study.ranks=2"
-    assert dispatch.main(shlex.split(line)) != 0
-    output = capsys.readouterr().err
-    assert output.count(f"dsgd-bench {' '.join(line.split())} --contenders") == 1
-    assert "To shorten this" not in output
-    assert ("remove these keys" in output) == bool(written)
+def test_an_unknown_gradient_time_is_called_assumed(capsys):
+    output = plan(f"{SWEEP} --machine slurm-gpu --set compute.device=cuda", capsys)
+    assert "estimated duration unknown" in output
+    assert "at 100 ms per gradient" in output
+    assert "that gradient time is assumed" in output
 
 
 def test_a_plan_builds_the_workload_twice(capsys):

@@ -33,7 +33,11 @@ def estimate_step(kind, ranks, slowdown, *changes):
         *("problem.model_batch=32", f"study.ranks={ranks}", *changes),
     )
     trials = read_study("sweep", changes).trials
-    trial = next(x for x in trials if x.algorithm.kind.startswith(kind))
+    forms = [x for x in trials if x.algorithm.kind.startswith(kind)]
+    trial = min(
+        forms,
+        key=lambda x: (x.ranks_per_worker, x.compute.accumulation, x.cell.is_wide),
+    )
     facts = ALGORITHMS[trial.algorithm.kind]
     return tuning_cost.estimate_step_overhead(trial.flat(), facts, 9640)
 
@@ -105,15 +109,3 @@ def test_an_evaluation_averages_replicas_that_differ(
     spent = estimate_workload(monkeypatch, kind, f"measure.average_window={window}")
     # Each of two hosts sends one model of 32 Mbit per all-reduce.
     assert spent.evaluation == pytest.approx(all_reduces * 0.032)
-
-
-def test_the_slowdowns_of_a_row_share_its_probes():
-    def count_probes(*slowdowns):
-        changes = "axes.algorithms=['sgp']", f"axes.slowdowns={list(slowdowns)}"
-        study = read_study(
-            "sweep", (*changes, "forms.contenders=true", "study.ranks=2")
-        )
-        costs = plan.estimate_costs(study)
-        return sum(x.probes for x in costs if x.trial.algorithm.kind == "sgp")
-
-    assert count_probes("delays") == count_probes("none", "2x", "delays") == 1

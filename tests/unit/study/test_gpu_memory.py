@@ -1,14 +1,8 @@
-"""The memory of a GPU's rank in a plan, and the check after the pilot's first run."""
+"""The memory of a GPU's rank in a plan."""
 
-from pathlib import Path
-from types import SimpleNamespace
-
-import pytest
-
-from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.memory import GIB, GPU_CAPACITY_KEY
+from dsgd_bench.spec.memory import GIB
 from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, OptimizerSpec, ProblemSpec
-from dsgd_bench.study import gpu_memory, plan
+from dsgd_bench.study import plan
 from dsgd_bench.trial.scoring.snapshot_budget import RankMemory, host_demand
 from tests.support.studies.trials import quadratic_trial
 
@@ -37,28 +31,3 @@ def test_a_host_needs_no_room_for_the_vectors_of_its_gpus():
     budget = sizes.budget(host_demand(trial), 8 * GIB)
     assert not sizes.shortage(budget, 8 * GIB, "here")
     assert sizes.shortage(budget, 7 * GIB, "here")
-
-
-def check_rows(monkeypatch, gib):
-    """Check rows that need 5 and 8 GiB; return the warnings."""
-    provenance = {GPU_CAPACITY_KEY: int(gib * GIB)}
-    monkeypatch.setattr(
-        gpu_memory.reader, "read_provenance", lambda _: (provenance, {})
-    )
-    first = SimpleNamespace(trial=gpu_trial("allreduce"))
-    monkeypatch.setattr(gpu_memory.reader, "open_trace", lambda _: first)
-    lines = []
-    gpu_memory.check_rows(
-        [gpu_trial("adpsgd"), gpu_trial("dasgd")], lines.append, Path()
-    )
-    return lines
-
-
-def test_the_check_names_only_the_rows_that_do_not_fit(monkeypatch):
-    assert check_rows(monkeypatch, 8) == []
-    (warning,) = check_rows(monkeypatch, 7.5)
-    assert "forms of DASGD (up to 8 GiB) in the 7.5 GiB" in warning
-    with pytest.raises(ConfigError, match=r"vectors of DASGD \(up to 8 GiB\) in the 6"):
-        check_rows(monkeypatch, 6)
-    with pytest.raises(ConfigError, match=r"vectors of DASGD .* in the 5 GiB"):
-        check_rows(monkeypatch, 1)  # the first run has fitted, and it needs 5 GiB
