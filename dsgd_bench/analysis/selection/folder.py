@@ -186,7 +186,7 @@ def _describe_latest(
     return described
 
 
-def rename_condition(run: RunMetrics, described: Mapping[str, TrialInfo]) -> RunMetrics:
+def describe_run(run: RunMetrics, described: Mapping[str, TrialInfo]) -> RunMetrics:
     """Return a run with its recorded role, and the latest name of its condition."""
     latest, cell = described.get(run.trial.id), run.trial.cell
     if latest is None:

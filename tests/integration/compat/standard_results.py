@@ -198,31 +198,6 @@ def record_benchmark_record():
     adoption.adopt(db.read_study("standard", changes), Path("results"))
 
 
-PILOT_STUDY = {
-    "problem": {"kind": "softmax", "data": "digits"},
-    "study": {"ranks": 2, "reference_ranks": 2},
-    "algorithm": {"kind": "allreduce"},
-    "tune": {"pilot": True},
-}
-
-
-def record_pilot():
-    """Record the choices of a pilot, and return the study that has them."""
-    from dsgd_bench.config import read_study
-    from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
-
-    return calibrate(read_study(PILOT_STUDY), PilotSetup(Path("results")))
-
-
-def record_pilot_rows():
-    """Record a pilot of the sweep's second protocol, and return its study."""
-    from dsgd_bench.config import read_study
-    from dsgd_bench.study.pilot.calibration import PilotSetup, calibrate
-
-    changes = "tune.reuse=sweep-2", "study.budget.steps=48", "problem.batch=2"
-    return calibrate(read_study(PILOT_STUDY, changes), PilotSetup(Path("results")))
-
-
 def record_release():
     """Record all that the module's docstring names."""
     record_standard()
@@ -240,7 +215,6 @@ if __name__ == "__main__":
         "diagnosis": record_diagnosis,
         "own-job": record_own_job,
         "own-model": record_own_model,
-        "pilot": record_pilot_rows,
         "standard": lambda: record_standard(WHOLE_SIMULATED, WHOLE_MEASURED),
     }
     recorders.get(sys.argv[1].rpartition("-")[0], record_release)()

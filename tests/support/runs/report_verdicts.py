@@ -15,6 +15,8 @@ from dsgd_bench.analysis.metrics.run_record import (
     TimingMetrics,
 )
 from dsgd_bench.report.answer import verdict
+from dsgd_bench.spec.cell import CellSpec
+from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trace.command_record import ConfirmationRecord, StoredConfirmations
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs import synthetic
@@ -48,6 +50,21 @@ def make_runs(kind, *times, factor=1.0, target=0.5, epochs=1.0, spans=None, **fi
                 quality=QualityMetrics(loss=0.6, curve=((0.0, 2.0), (50.0, 0.6))),
             )
         )
+    return runs
+
+
+def race_runs(kind, role, *times, is_plain_ddp=False, rate="race"):
+    """Return `make_runs` as a row of a sweep's race; a budget allows 50 s."""
+    runs = []
+    for run in make_runs(kind, *times):
+        trial = replace(
+            run.trial,
+            factors={**run.trial.factors, "protocol": 2},
+            cell=CellSpec(row=kind, role=role, is_plain_ddp=is_plain_ddp),
+            origins={"rate": rate, "budget": "race"},
+            budget=BudgetSpec(epochs=50.0),
+        )
+        runs.append(replace(run, trial=trial))
     return runs
 
 

@@ -1,4 +1,4 @@
-"""The choice of a pair by the first seeds, its test on new ones, and later runs."""
+"""The stored confirmations of a pair on new seeds, and later runs."""
 
 from itertools import product
 
@@ -8,17 +8,15 @@ from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.confirmation import (
     NEW_SEEDS,
-    choose_pair,
     find_confirmations,
     find_standing,
+    has_untested_lead,
     outvote_first_misses,
 )
 from dsgd_bench.analysis.decision.ranking import decide_conditions
-from dsgd_bench.analysis.expected_times import ExpectedSamples
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.spec.trial import BudgetSpec, FormChoice, FormOption, OptimizerSpec
 from dsgd_bench.trace.command_record import StoredConfirmations
-from tests.support.runs.known_runs import add_seeds, change
+from tests.support.runs.known_runs import add_seeds
 from tests.support.runs.report_verdicts import (
     make_runs,
     single_verdict,
@@ -43,41 +41,16 @@ def confirm(*pair, **others):
     return single_verdict(*rows, stored=stored)
 
 
-def test_the_first_seed_chooses_the_leader_and_the_best_all_reduce():
-    leader, baseline = choose_pair(single_verdict(*make_rows([], [])).configs)
-    assert (leader.name, baseline.name) == ("AD-PSGD", "bucketed all-reduce")
-
-
 @pytest.mark.parametrize("seconds", [0.95, 1.05, "crashed"])
 def test_nothing_is_repeated_without_a_lead(seconds):
     verdict = single_verdict(make_runs("sgp", seconds), make_runs("allreduce", 1.0))
-    assert choose_pair(verdict.configs) is None
-
-
-@pytest.mark.parametrize(("rival", "baseline"), [(1.0, 1.05), (None, None)])
-def test_contenders_are_tested_whatever_their_first_run_showed(rival, baseline):
-    verdict = single_verdict(make_runs("sgp", rival), make_runs("allreduce", baseline))
-    assert choose_pair(verdict.configs) is None
-    assert choose_pair(verdict.configs, tests_all=True).leader.name == "SGP"
+    assert not has_untested_lead(verdict.configs, ())
 
 
 @pytest.mark.parametrize("seconds", [2.0, None])
 def test_a_lead_of_all_reduce_is_tested_too(seconds):
     verdict = single_verdict(make_runs("sgp", seconds), make_runs("allreduce", 1.0))
-    rival, baseline = choose_pair(verdict.configs)
-    assert (rival.name, baseline.name) == ("SGP", "all-reduce")
     assert verdict.result.remedy == "confirm"
-
-
-def test_a_lucky_seed_does_not_choose_the_rival_that_is_behind():
-    """SGP is faster per sample, and needs as many on average."""
-    configs = single_verdict(
-        make_runs("allreduce", 1.0),
-        make_runs("sgp", 2.1, epochs=1.05),
-        make_runs("adpsgd", 2.0, epochs=0.8),
-    ).configs
-    expected = {x.trial.config_id: ExpectedSamples(1.0, seeds=20) for x in configs}
-    assert choose_pair(configs, (), expected).leader.name == "SGP"
 
 
 def confirm_one_of_two(first_seconds, new_seconds, *added):
@@ -99,7 +72,7 @@ def test_the_new_seeds_decide_whichever_side_led(first_seconds, seconds, winner)
     assert (result.winner.name, result.basis) == (winner, "new seeds")
     assert (result.rival.name, result.speedup) == ("SGP", pytest.approx(1 / seconds))
     assert bool(verdict.unconfirmed) == (first_seconds < 1.0 < seconds)
-    assert choose_pair(verdict.configs, verdict.confirmations) is None
+    assert not has_untested_lead(verdict.configs, verdict.confirmations)
 
 
 def test_a_miss_in_the_first_run_does_not_hide_a_confirmed_lead():
@@ -115,36 +88,7 @@ def test_a_miss_in_the_first_run_does_not_hide_a_confirmed_lead():
 @pytest.mark.parametrize(("seconds", "is_tested"), [(0.6, True), (1.6, False)])
 def test_a_later_rival_is_tested_if_it_beats_the_one_that_lost(seconds, is_tested):
     verdict = confirm_one_of_two(1.5, 2.0, make_runs("dasgd", seconds))
-    pair = choose_pair(verdict.configs, verdict.confirmations)
-    assert (pair and pair.leader.name) == ("DASGD" if is_tested else None)
-
-
-@pytest.mark.parametrize(
-    ("searched", "name"),
-    [((1.0, 1.0), "all-reduce"), ((1.0,), "bucketed all-reduce")],
-)
-def test_a_lucky_seed_does_not_choose_the_baseline(searched, name):
-    """Plain all-reduce is faster per sample, and needs as many on average."""
-    configs = single_verdict(
-        make_runs("adpsgd", 1.0),
-        make_runs("allreduce", 2.1, epochs=1.05),
-        make_runs("allreduce-bucketed", 2.0, epochs=0.8),
-    ).configs
-    forms = [config for config in configs if config.trial.is_all_reduce]
-    expected = {
-        form.trial.config_id: ExpectedSamples(epochs, seeds=20)
-        for form, epochs in zip(forms, searched, strict=False)
-    }
-    assert choose_pair(configs, (), expected).baseline.name == name
-
-
-def test_the_baseline_is_best_over_all_shared_seeds():
-    configs = single_verdict(
-        make_runs("adpsgd", 1.0, 1.0, 1.0),
-        make_runs("allreduce", 2.1, 2.1, 2.1),
-        make_runs("allreduce-bucketed", 2.0, 2.0, 3.0),
-    ).configs
-    assert choose_pair(configs).baseline.name == "all-reduce"
+    assert has_untested_lead(verdict.configs, verdict.confirmations) == is_tested
 
 
 def test_rows_are_ranked_on_shared_seeds_and_only_new_seeds_give_the_lead():
@@ -194,29 +138,22 @@ def test_later_runs_that_do_not_contradict_a_confirmation_keep_it(others):
         True,
         pytest.approx(1.3),
     )
-    assert choose_pair(verdict.configs, verdict.confirmations) is None
+    assert not has_untested_lead(verdict.configs, verdict.confirmations)
 
 
-@pytest.mark.parametrize(
-    ("others", "pair"),
-    [
-        ({"dpsgd": [0.8]}, ("dpsgd", "allreduce-bucketed")),
-        ({"allreduce_balanced": [1.5]}, ("adpsgd", "allreduce-balanced")),
-    ],
-)
-def test_a_faster_row_needs_its_own_confirmation(others, pair):
+@pytest.mark.parametrize("others", [{"dpsgd": [0.8]}, {"allreduce_balanced": [1.5]}])
+def test_a_faster_row_needs_its_own_confirmation(others):
     verdict = confirm(**others)
     assert not verdict.lead.significant
     assert verdict.overtaken.lead.speedup == pytest.approx(1.3)
-    chosen = choose_pair(verdict.configs, verdict.confirmations)
-    assert tuple(run.trial.algorithm for run in chosen) == pair
+    assert has_untested_lead(verdict.configs, verdict.confirmations)
 
 
 def test_a_lead_that_failed_gets_no_second_try():
     mixed = [2.0, 3.0] * 3
     verdict = confirm(mixed, dasgd=[1.2, 2.4], sgp=[3.0] * 2, allreduce=[2.1, 2.7])
     assert not verdict.record()["speedup_is_significant"]
-    assert choose_pair(verdict.configs, verdict.confirmations) is None
+    assert not has_untested_lead(verdict.configs, verdict.confirmations)
 
 
 @pytest.mark.parametrize("finished", [0, 3])
@@ -286,11 +223,3 @@ def test_a_faster_new_row_needs_six_runs_if_simulated_seeds_chose_the_pair(
 
 def test_the_control_does_not_overtake_a_confirmed_row():
     assert confirm(independent=[0.1]).has_confirmation
-
-
-def test_one_contender_makes_a_condition_tested_without_a_lead():
-    option = FormOption(1, OptimizerSpec(), BudgetSpec())
-    choice = FormChoice((option,), ("float32",), role="required")
-    runs = change(make_runs("sgp", 1.0), "trial", choice=choice)
-    runs += make_runs("allreduce", 1.05)
-    assert choose_pair(compare_configs(group_runs(runs))).leader.name == "SGP"

@@ -6,7 +6,6 @@ from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.config import read_study
-from dsgd_bench.spec.contenders import Prediction
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs
 from tests.unit.report.answer.test_answer import list_times, note
@@ -16,21 +15,20 @@ CHANGES = "forms.contenders=true", "study.ranks=4,8", "slowdown.kind=none"
 THROUGHPUTS = {"allreduce": 1000.0, "sgp": 1100.0, "adpsgd": 900.0, "dasgd": 520.0}
 
 
-def make_overview(is_omitted):
+def make_overview(is_omitted, reason="pilot: probes predict a longer time"):
     runs, omitted = [], []
     for planned in read_study("sweep", CHANGES).trials:
         kind = planned.algorithm.kind
         if planned.compute.parameters or kind not in THROUGHPUTS:
             continue
-        choice = structs.replace(
-            planned.choice, prediction=Prediction(THROUGHPUTS[kind])
-        )
-        trial = structs.replace(planned, choice=choice)
+        cell = structs.replace(planned.cell, throughput=THROUGHPUTS[kind])
+        trial = structs.replace(planned, cell=cell)
         if is_omitted(kind, trial.ranks):
-            omitted.append((trial, "pilot: probes predict a longer time"))
+            omitted.append((trial, reason))
         else:
             (run,) = make_runs(kind, 8.0 / trial.ranks)
-            runs.append(replace(run, trial=trial_info(trial, "sweep")))
+            times = replace(run.times, samples_per_second=THROUGHPUTS[kind])
+            runs.append(replace(run, trial=trial_info(trial, "sweep"), times=times))
     return replace(make_study(runs), omitted_forms=tuple(omitted)).overview
 
 
@@ -45,4 +43,12 @@ def test_an_omitted_row_has_its_throughput_and_a_reason_but_no_scaling():
     assert "all-reduce sped up 2.0" in note(overview, "Scaling")
     assert ", SGP 2.0" in note(overview, "Scaling")
     assert "--tune" not in note(overview, "Next")
+    assert "DASGD (probes predict a longer time)" in note(overview, "Columns")
     assert not overview.caveats
+
+
+def test_a_rival_that_always_crashed_is_in_the_opening():
+    overview = make_overview(lambda kind, _: kind == "dasgd", "failure: it raised")
+    assert overview.lead.endswith("DASGD crashed, and is left out.")
+    assert list_times(overview)["DASGD"] == ["crashed", "crashed"]
+    assert "Brackets" not in overview.footnote

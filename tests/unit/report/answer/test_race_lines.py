@@ -1,0 +1,131 @@
+"""The result of a race, and its answer, on runs with given times."""
+
+from dataclasses import replace
+from itertools import chain
+from statistics import geometric_mean
+
+import pytest
+
+from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
+from dsgd_bench.report import Report
+from dsgd_bench.report.export.cells import describe_cells
+from tests.support.runs.report_curves import make_study
+from tests.support.runs.report_verdicts import race_runs, single_verdict
+from tests.unit.report.answer.test_answer import answer, list_times, note, result_of
+
+BASELINE = (20.0, 22.0, 30.0, 21.0)
+
+
+def make_race(*times, baseline=BASELINE, rate="race"):
+    """Return a race that SGP leads for the rivals; AD-PSGD had one lucky seed."""
+    return [
+        race_runs("sgp", "leader", *times, rate=rate),
+        race_runs("allreduce", "leader", *baseline, rate=rate),
+        race_runs("adpsgd", "challenger", 9.0, rate=rate),
+        race_runs("dasgd", "challenger", None, rate=rate),
+        race_runs(
+            "allreduce-bucketed", "challenger", 40.0, 44.0, is_plain_ddp=True, rate=rate
+        ),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("times", "winner"),
+    [
+        ((10.0, 11.0, 14.0, 11.0), "sgp"),
+        ((19.0, 21.0, 28.0, 20.0), None),
+        ((10.0, 30.0, 14.0, 25.0), None),
+        ((30.0, 33.0, 44.0, 32.0), "allreduce"),
+    ],
+)
+def test_a_side_wins_if_and_only_if_the_interval_excludes_1(times, winner):
+    verdict = single_verdict(*make_race(*times))
+    expected = estimate_speedup([a / b for a, b in zip(BASELINE, times, strict=True)])
+    result, record = verdict.result, verdict.record()
+    assert result.speedup == pytest.approx(expected.speedup)
+    assert result.interval == pytest.approx(expected.bounds)
+    assert (result.basis, result.seeds, result.remedy) == ("race", 4, None)
+    assert record["result"]["winner"] == winner
+    assert record["certainty"] == ("significant" if winner else "inconclusive")
+    assert record["speedup"] == pytest.approx(max(result.speedup, 1 / result.speedup))
+    assert record["seconds"] == pytest.approx(
+        min(map(geometric_mean, (times, BASELINE)))
+    )
+    assert record["tuned"]
+    assert not verdict.needs_estimate
+
+    cells = describe_cells(make_study([*chain(*make_race(*times))]).columns).values()
+    marked = {cell["form"] for cell in cells if cell["standing"] == "winner"}
+    assert marked == {winner} - {None}
+
+
+def test_the_answer_opens_with_plain_ddp_and_names_only_the_tested_rival():
+    overview = answer(*make_race(10.0, 11.0, 15.0, 10.5))
+    assert overview.lead == (
+        "The best choice, SGP, is about 4.0 times as fast as plain DDP."
+        " SGP is about 2.0 times as fast as the best all-reduce."
+    )
+    assert list_times(overview) == {
+        "plain DDP": ["42.0†"],
+        "best all-reduce": ["22.9"],
+        "AD-PSGD": ["9.00†"],
+        "DASGD": [">50.0†"],
+        "SGP": ["11.5"],
+    }
+    assert "On 2 seeds, SGP was 4.00 times as fast as plain DDP." in result_of(overview)
+    assert not note(overview, "Next")
+
+
+def test_plain_ddp_can_be_the_best_choice():
+    rows = (
+        race_runs("allreduce-bucketed", "leader", *BASELINE, is_plain_ddp=True),
+        race_runs("sgp", "leader", *(2 * seconds for seconds in BASELINE)),
+    )
+    assert answer(*rows).lead == (
+        "Plain DDP is the best choice. No rival beats the best all-reduce."
+    )
+    plain = single_verdict(*rows).record()["plain_ddp"]
+    assert (plain["is_best"], plain["speedup"]) == (True, 1.0)
+
+
+@pytest.mark.parametrize("status", [None, "diverged"])
+def test_a_leaders_miss_loses_that_seed_and_nothing_else(status):
+    rows = make_race(10.0, 11.0, 15.0, status)
+    if status:  # it ended long before its budget
+        run = rows[0][-1]
+        quality = replace(run.quality, curve=((0.0, 2.0),))
+        rows[0] = [
+            replace(x, times=replace(x.times, per_epoch=1.0))
+            for x in (*rows[0][:-1], replace(run, quality=quality))
+        ]
+    verdict = single_verdict(*rows)
+    assert verdict.result.speedup == pytest.approx((8 * 21 / 60) ** 0.25)
+    assert (verdict.result.is_bound, verdict.doubts) == (True, ())
+    assert verdict.result.outcome == "too close to call"
+    assert "SGP is at most 1.29" in verdict.sentence
+    assert "on 1 of 4 seeds" in verdict.sentence
+
+    study = make_study([*chain(*rows)])
+    kinds = {warning.kind for warning in study.warnings}
+    assert kinds.isdisjoint({"diverged", "flatters", "unreached", "partly-tuned"})
+    assert not Report((study,), "").status().missed
+
+
+def test_a_short_budget_gives_no_win_to_a_leader_that_always_missed():
+    verdict = single_verdict(*make_race(*[None] * 4, baseline=[200.0] * 4))
+    assert (verdict.result.leader.name, verdict.result.speedup) == ("all-reduce", None)
+
+
+@pytest.mark.parametrize("rate", ["written", "default"])
+def test_a_rate_that_the_race_did_not_move_is_not_called_tuned(rate):
+    rows = make_race(10.0, 11.0, 15.0, 10.5, rate=rate)
+    assert not single_verdict(*rows).tuned
+    assert "The learning rates are untuned" in note(answer(*rows), "Trained")
+
+
+def test_plain_ddp_is_compared_although_no_rival_is_left():
+    overview = answer(
+        race_runs("allreduce", "leader", 20.0),
+        race_runs("allreduce-bucketed", "challenger", 40.0, 10.0, is_plain_ddp=True),
+    )
+    assert "about 2.0 times as fast as plain DDP. No rival has a time." in overview.lead
