@@ -7,7 +7,7 @@ algorithms to it, but no other settings, and no code that has been edited since.
   time, learning rate, budget, slowdown, network or protocol. So are those with the same
   ranks on another number of nodes, and those that differ in ``forms.contenders``.
 - In one size and condition, a race stands alone. A later command without a race
-  replaces it, unless that command asks only for rows of the race.
+  replaces it, unless that command asks only for rows and seeds of the race.
 - An interrupted command is left out once a later one asks for only a part of it.
 - A new run replaces an earlier one with the same seed.
 - After an edit of a plug-in, or a change of one algorithm's settings, only the earlier
@@ -240,13 +240,15 @@ def _narrows(command: Sequence[Candidate], earlier: Sequence[Candidate]) -> bool
 def _without_other_races(
     candidates: Sequence[Candidate], selected: Sequence[Candidate]
 ) -> list[Candidate]:
-    """Drop the trials that would join a race, or bring a race to other rows."""
+    """Drop the trials that would join a race, or bring a race to other trials."""
     columns = _group(selected, lambda x: x.column)
     closed = {x.column for x in selected if x.trial.is_raced}
     for column, own in _group(candidates, lambda x: x.column).items():
-        rows = {x.configuration for x in own}
-        has_other_rows = any(x.configuration not in rows for x in columns[column])
-        if has_other_rows and any(x.trial.is_raced for x in own):
+        rows, seeds = {x.configuration for x in own}, {x.trial.seed for x in own}
+        is_covered = all(
+            x.configuration in rows and x.trial.seed in seeds for x in columns[column]
+        )
+        if not is_covered and any(x.trial.is_raced for x in own):
             closed.add(column)
     return [x for x in candidates if x.column not in closed]
 

@@ -58,8 +58,13 @@ def results_table(configs: Sequence[ConfigSummary]) -> ReportTable:
         )
     speedup_unit = "time to target" if _any_target(configs) else "time per epoch"
     tokens = _median_formatter(lambda run: run.times.tokens_per_second)
+    if not all(config.group.is_raced for config in configs):
+        columns.append(
+            ReportColumn(
+                SPEEDUP_HEADER, speedup_unit, speedup_cell, sort_key=_time_ratio
+            )
+        )
     columns += [
-        ReportColumn(SPEEDUP_HEADER, speedup_unit, speedup_cell, sort_key=_time_ratio),
         ReportColumn("epoch", "s", time_per_epoch_cell),
         ReportColumn("throughput", "samples/s", throughput_cell),
         *_nonempty_columns(configs, [ReportColumn("throughput", "tokens/s", tokens)]),

@@ -1,4 +1,4 @@
-"""A confirmation outlasts later commands, whether 0.10.0 or a later release ran it."""
+"""A confirmation outlasts later commands, whether 0.10.0 or 0.11.0 ran it."""
 
 import shutil
 from pathlib import Path
@@ -8,11 +8,23 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.tools.bundles import bundle
 from dsgd_bench.trace import command_record, trials
-from tests.integration.compat.confirmed_study import COMMAND, FOLDER, STUDY
 from tests.integration.compat.layout_samples import run
 from tests.integration.compat.released_data import unpack
 
 pytestmark = pytest.mark.slow
+
+# The straggler gives AD-PSGD a large lead per epoch.
+STUDY = """\
+study = { ranks = 2, budget = { steps = 3 } }
+problem = { kind = "quadratic", dimension = 6 }
+algorithm = { kind = ["allreduce", "adpsgd", "sgp"] }
+compute = { mode = "emulated", seconds = 0.001 }
+slowdown = { kind = "constant", ranks = [0], factor = 200 }
+"""
+
+COMMAND = ("simulate", "confirmed.toml", "-j1")
+PAIR = ("--set=algorithm.kind=allreduce,adpsgd", "--set=study.repeats=7")
+FOLDER = Path("results/confirmed")
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +33,8 @@ def simulated(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         Path("confirmed.toml").write_text(STUDY)
-        run(*COMMAND, "--confirm")
+        run(*COMMAND)
+        run(*COMMAND, *PAIR)
     return folder
 
 
@@ -44,9 +57,9 @@ def check_confirmed(verdict):
 
 
 @pytest.mark.usefixtures("confirmed")
-def test_more_repeats_keep_it_and_start_no_other():
+def test_more_repeats_keep_it():
     check_confirmed(read_verdict())
-    run(*COMMAND, "--set=study.repeats=2", "--confirm")
+    run(*COMMAND, "--set=study.repeats=2")
     assert len(trials.find(FOLDER)) == 3 + 12 + 1
     check_confirmed(read_verdict())
 
@@ -63,12 +76,14 @@ def test_an_added_row_and_a_bundle_keep_it():
 
 
 @pytest.mark.usefixtures("confirmed")
-def test_an_interrupted_one_is_named_until_it_is_completed():
+def test_an_interrupted_one_is_named_until_a_race_replaces_it():
     for folder in trials.find(FOLDER):
         if trials.read_trial(folder).repeat == 6:
             shutil.rmtree(folder.path)
     run(*COMMAND)
     assert read_verdict().sentence.endswith("--confirm")
     run(*COMMAND, "--confirm")
-    assert len(trials.find(FOLDER)) == 3 + 12
-    check_confirmed(read_verdict())
+    for options in (), ("--set=study.repeats=2",):  # a later command keeps the race
+        run(*COMMAND, *options)
+        result = read_verdict().result
+        assert (result.winner.algorithm, result.basis) == ("adpsgd", "race")

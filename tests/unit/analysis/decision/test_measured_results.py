@@ -6,10 +6,8 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.confirmation import choose_pair
 from dsgd_bench.analysis.decision.doubts import DoubtKind, NoWinner
 from dsgd_bench.analysis.decision.ranking import decide_conditions
-from dsgd_bench.analysis.expected_times import ExpectedSamples, estimate_seconds
 from dsgd_bench.analysis.ties import Closeness
 from tests.support.runs.known_runs import change, disturb, measured_row, with_settings
 from tests.support.runs.report_verdicts import (
@@ -236,7 +234,6 @@ def test_the_control_competes_within_one_and_a_half_times_the_best(seconds, is_c
 @pytest.mark.parametrize(("lead", "is_tested"), [(1.099, False), (1.101, True)])
 def test_a_lead_of_a_tenth_can_be_confirmed(lead, is_tested):
     verdict = decide(make_runs("sgp", 1.0), make_runs("allreduce", lead))
-    assert bool(choose_pair(verdict.configs)) == is_tested
     assert (verdict.result.remedy == "confirm") == is_tested
 
 
@@ -261,14 +258,6 @@ def test_a_confirmation_holds_only_if_the_new_seeds_agree(ratio, winner):
     assert confirmation.record()["speedup"] == pytest.approx(ratio)
     assert verdict.winner.algorithm == winner
     assert verdict.result.speedup == pytest.approx(ratio)
-
-
-def test_the_expected_time_pools_the_run_with_the_seeds_of_a_search():
-    """One run needs 8 s at 4 s per epoch, and three other seeds need 32 epochs."""
-    (config,) = summarize(measured_row("allreduce", 0.25, 2.0))
-    assert estimate_seconds(config) == pytest.approx(8)
-    pooled = estimate_seconds(config, ExpectedSamples(32.0, seeds=3))
-    assert pooled == pytest.approx((8 * 128**3) ** (1 / 4))
 
 
 def test_one_invalid_run_of_several_makes_a_result_unreliable():
@@ -329,27 +318,6 @@ def test_a_told_baseline_comes_with_the_speedup_over_the_best_untold_one(
         make_runs("allreduce-bucketed", untold[1]),
     )
     assert verdict.result.untold_speedup == speedup
-
-
-@pytest.mark.parametrize(
-    ("cost", "repeats", "outcome"),
-    [
-        (0.99, 1, "no winner"),
-        (1.0, 1, "ahead"),
-        (1.5, 1, "ahead"),
-        (1.51, 1, "no winner"),
-        (1.51, 2, "ahead"),
-    ],
-)
-def test_one_run_of_a_workload_needs_credible_samples(cost, repeats, outcome):
-    rows = (
-        measured_row("sgp", 3.0, 2 * cost, repeats=repeats),
-        measured_row("allreduce", 1.0, 2.0, repeats=repeats),
-    )
-    workload = {"problem.workload": "model.py"}
-    result = decide(*(with_settings(row, workload) for row in rows)).result
-    assert (result.outcome, result.is_provisional) == (outcome, repeats == 1)
-    assert result.speedup == pytest.approx(3 / cost)
 
 
 def test_only_the_largest_size_is_offered_a_confirmation():

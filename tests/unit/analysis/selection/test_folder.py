@@ -239,7 +239,7 @@ def test_a_command_without_a_run_removes_no_result(change):
     [
         ("study.ranks=3", True),
         ("algorithm.kind=dasgd", True),
-        ("algorithm.kind=adpsgd", True),
+        ("algorithm.kind=adpsgd", False),
         ("algorithm.kind=allreduce,adpsgd", False),
         ("optimizer.lr=0.5", False),
     ],

@@ -60,9 +60,10 @@ def test_only_other_sizes_join_a_race(first):
 
 
 @pytest.mark.parametrize("has_own_budgets", [True, False])
-def test_a_race_does_not_join_a_command_with_other_rows(has_own_budgets):
+@pytest.mark.parametrize("change", ["algorithm.kind=allreduce,sgp", "study.repeats=5"])
+def test_a_race_does_not_join_a_command_with_other_trials(has_own_budgets, change):
     start(race(["study.repeats=4"], has_own_budgets=has_own_budgets))
-    latest = start(read(["algorithm.kind=allreduce,sgp"]))
+    latest = start(read([change]))
     assert select() == latest
     assert not any(list_roles().values())
 

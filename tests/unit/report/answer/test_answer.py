@@ -19,6 +19,7 @@ from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
 from dsgd_bench.report.warnings.tuning import check_unscaled_rate
+from dsgd_bench.spec.trial import BudgetSpec, FormChoice, FormOption, OptimizerSpec
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs import report_pages
 from tests.support.runs.known_runs import change
@@ -250,8 +251,8 @@ def test_an_open_lead_whose_interval_excludes_1_has_its_reason(faster, resolutio
 
 @pytest.mark.parametrize("role", ["", "candidate"])
 def test_only_contenders_get_the_command_for_more_repeats(role):
-    choice = next(x.choice for x in read_study("sweep").trials if x.choice)
-    choice = structs.replace(choice, role=role)
+    option = FormOption(1, OptimizerSpec(), BudgetSpec())
+    choice = FormChoice((option,), ("float32",), role=role)
     pair = make_runs("sgp", *[1.0] * 6, 3.0), make_runs("allreduce", *[2.0] * 7)
     rows = [
         change(on_nodes(4, runs, protocol=2), "trial", choice=choice) for runs in pair
@@ -475,12 +476,13 @@ def test_a_loser_under_large_messages_does_not_change_the_exit_status(is_large):
 
 
 @pytest.mark.parametrize("source", ["pilot", "written"])
-def test_a_lead_at_the_pilots_rates_is_confirmed_before_any_tuning(source):
+def test_a_lead_at_the_pilots_rates_is_repeated_before_any_tuning(source):
     runs = make_runs("sgp", 1.0) + make_runs("allreduce", 1.3)
     overview = answer(
         replace(run, trial=replace(run.trial, origins={"rate": source})) for run in runs
     )
-    assert note(overview, "Next").endswith("--confirm")
+    option = "--set=study.repeats=6" if source == "pilot" else "--confirm"
+    assert note(overview, "Next").endswith(option)
     assert ("--tune" in note(overview, "Next")) == (source == "written")
     assert ("untuned" in note(overview, "Trained")) == (source == "written")
 

@@ -116,5 +116,6 @@ def test_the_line_the_figure_and_the_field_name_the_same_winner():
             result.winner and result.winner is not verdict.winner
         )
         seen["miss"] += result.is_bound
-    expected = *Outcome, *Basis, "WithheldEstimate", "other winner", "miss"
+    bases = set(Basis) - {Basis.RACE}  # see test_race_lines
+    expected = *Outcome, *bases, "WithheldEstimate", "other winner", "miss"
     assert [name for name in expected if not seen[name]] == []

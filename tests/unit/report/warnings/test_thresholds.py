@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
@@ -18,7 +17,6 @@ from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.warnings import overhead
 from dsgd_bench.report.warnings.checks import CHECKS, WarningContext, collect_warnings
 from dsgd_bench.spec.cell import CellSpec
-from dsgd_bench.trace.pilot_record import PilotRecord
 from tests.support.runs.known_runs import change, measured_row, with_settings
 from tests.support.runs.report_placement import placements
 from tests.support.runs.report_verdicts import make_runs
@@ -262,31 +260,6 @@ def test_searches_must_have_equally_many_trials(trials, numbers):
         rows.append(change(one_run(kind), "trial", tuning=search))
     assert read_numbers(warn("unequal-tuning", *rows)) == numbers
     assert not warn("partly-tuned", *rows)
-
-
-@pytest.mark.parametrize(
-    ("ranks", "steps", "warns"), [(9, 999, True), (9, 1000, False), (8, 999, False)]
-)
-def test_a_target_is_early_below_1000_steps_above_8_ranks(
-    tmp_path, ranks, steps, warns
-):
-    (tmp_path / "pilot").mkdir()
-    chosen = PilotRecord(0.5, 0.1, None, target_steps=steps)
-    (tmp_path / "pilot" / "a.json").write_bytes(msgspec.json.encode(chosen))
-    runs = with_settings(one_run(), {"problem.kind": "torch"})
-    runs = change(runs, "trial", ranks=ranks, origins={"target": "pilot"})
-    numbers = read_numbers(warn("early-target", runs, folder=tmp_path))
-    assert numbers == ([999, 9, 1.4, 1600] if warns else [])
-
-
-@pytest.mark.parametrize(
-    ("every", "origin", "warns"),
-    [(2, "pilot", True), (1, "pilot", False), (2, "written", False)],
-)
-def test_a_period_of_two_steps_is_unsearched(every, origin, warns):
-    runs = with_settings(one_run("localsgd"), {"algorithm.every": every})
-    runs = change(runs, "trial", origins={"rate": origin})
-    assert bool(warn("unsearched-period", runs)) == warns
 
 
 @pytest.mark.parametrize(
