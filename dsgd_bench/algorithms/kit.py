@@ -92,7 +92,7 @@ from dsgd_bench.exchanges.servers.parameter_server import (
 from dsgd_bench.exchanges.servers.restarting_server import RestartingParameterServer
 from dsgd_bench.exchanges.sixteen_bit.model_average import model_average
 from dsgd_bench.exchanges.sums.running_sums import RunningSums, suits_running_sums
-from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas, create_sum_replicas
 from dsgd_bench.spec.ranges import (
     ChunkCount,
     Fraction,
@@ -164,6 +164,7 @@ __all__ = [
     "create_mixer",
     "create_replicas",
     "create_server",
+    "create_sum_replicas",
     "dissemination_time",
     "fragment_all_reduce",
     "fragment_schedule",

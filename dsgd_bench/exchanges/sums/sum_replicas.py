@@ -37,6 +37,23 @@ from dsgd_bench.fabric.columns import CategoryTimers
 from dsgd_bench.graphs.base import AllOtherRanks
 
 
+def create_sum_replicas(
+    fabric: Fabric,
+    x: Array,
+    update: Array | None,  # noqa: ARG001 (released versions stored arrivals in it)
+    state: CheckpointState,
+    *,
+    unbuffered: bool = False,
+) -> "SumReplicas":
+    """Create `SumReplicas` in which `x` itself is the replica; collective.
+
+    The caller may not write to `x`, and `update` is not used. With `unbuffered` the
+    caller promises to spread every update. That saves a vector under CUDA IPC, but an
+    update then waits until the other ranks' helper threads have read the previous one.
+    """
+    return SumReplicas(fabric, x, state, in_place=True, unbuffered=unbuffered)
+
+
 class SumReplicas(CollectiveResource):
     """Replicas to which every rank sends its updates, without waiting.
 
@@ -48,11 +65,8 @@ class SumReplicas(CollectiveResource):
         Initial model; holds the final one after `close`.
     state : CheckpointState, optional
         This rank's checkpoint state.
-    in_place : bool
-        Whether `x` itself is the replica, to which the caller may then not write.
-    unbuffered : bool
-        Whether the caller spreads every update. That saves a vector under CUDA IPC, but
-        an update waits until the other ranks' helpers have read the previous one.
+    in_place, unbuffered : bool
+        Whether `x` is the replica, and the promise of `create_sum_replicas`.
 
     Attributes
     ----------

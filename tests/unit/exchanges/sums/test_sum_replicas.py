@@ -9,7 +9,7 @@ import pytest
 from dsgd_bench.arrays import SgdRule
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.sums import sum_receiver
-from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas
+from dsgd_bench.exchanges.sums.sum_replicas import SumReplicas, create_sum_replicas
 from dsgd_bench.exchanges.sums.sum_slots import StagedSumSlots
 from dsgd_bench.fabric.virtual.fabric import AdversarialNetwork, World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
@@ -91,8 +91,8 @@ def test_a_model_holds_the_gradients_that_it_counts(place, way, seed):
 
     def work(fabric):
         x, state = np.full(3, 10.0), CheckpointState(10)
-        with SumReplicas(
-            fabric, x, state, in_place=True, unbuffered=place == "one slot"
+        with create_sum_replicas(
+            fabric, x, None, state, unbuffered=place == "one slot"
         ) as replicas:
             for step in range(11, 19):
                 fabric.pause(2e-5 * (1 + fabric.rank))
