@@ -19,6 +19,9 @@ from dsgd_bench.study.ranks import launch
 WAITING_LINE = "The ranks have completed this trial."
 REUSED_LINE = "The ranks of the previous trial have started this one."
 
+PLAIN_SRUN_WORDS = ("-n", "{ranks}", "-K", "--mpi=", "--cpu-bind=", "--gpu-bind=")
+"""Prefixes of the arguments of srun that neither redirect nor wrap the ranks."""
+
 
 class Assignment(NamedTuple):
     """A trial's job file, and the name of the `shared_folder.probe_file` beside it."""
@@ -44,9 +47,12 @@ def identify_series(
 
     Repeats never share them, so that their spread includes that between launches. The
     many short runs of a pilot, of probes and of a race, for which `is_planned` is true,
-    always do.
+    do so also in a batch job.
     """
-    if launch.has_custom_launcher(machine) or job_env.job_variables().job:
+    is_custom = launch.has_custom_launcher(machine)
+    if is_planned:
+        is_custom &= not _is_plain_srun(machine)
+    if is_custom or (job_env.job_variables().job and not is_planned):
         return None  # a site's launcher may drop the input, or hold back the output
     if trial.env:
         return None  # the settings must alternate, so that a drift favors none
@@ -57,6 +63,13 @@ def identify_series(
     if trial.benchmark is not None:
         return None  # its order and conditions are the same in every release
     return _identify_block(trial)
+
+
+def _is_plain_srun(machine: Machine) -> bool:
+    """Return whether the launcher is an srun that passes on the input and output."""
+    program, *words = machine.launcher
+    has_known_options = all(word.startswith(PLAIN_SRUN_WORDS) for word in words)
+    return Path(program).name == "srun" and has_known_options
 
 
 def order_in_series(jobs: Sequence[Job]) -> list[Job]:

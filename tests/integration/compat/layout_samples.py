@@ -22,7 +22,7 @@ from dsgd_bench.spec.machine_profile import MachineProfile
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import SearchRecord
 from dsgd_bench.study.reuse import input_fingerprints
-from dsgd_bench.study.submission.pilot_job import PilotRequest
+from dsgd_bench.study.submission.plan_job import PlanRequest
 from dsgd_bench.trace.command_record import ConfirmationRecord
 from dsgd_bench.trace.variables import VARIABLES
 from tests.integration.compat import (
@@ -124,8 +124,8 @@ def write_machine_files():
     record_data.record_job("submit", "job.toml", "--machine=slurm-cpu")
     job = "results/job/jobs/0001-*"
     snapshot = files(f"{job}/snapshot-format", f"{job}/trials.*", f"{job}/sources.*")
-    request = {f"pilot.json: {name}" for name in PilotRequest.__struct_fields__}
-    request |= {f"pilot.json: study/{name}" for name in Study.__struct_fields__}
+    request = {f"plan.json: {name}" for name in PlanRequest.__struct_fields__}
+    request |= {f"plan.json: study/{name}" for name in Study.__struct_fields__}
     return {
         "machine profile": [*files("profile.json"), MachineProfile],
         "job snapshot": [*snapshot, JobRecord, Trial, request],

@@ -106,7 +106,7 @@ OTHER_FORMATS = {
         6: ("summary-9", "queued/named/jobs/0001-3-ranks/trials.jsonl"),
         7: ("snapshot-7", "queued/nodes/jobs/0001-4-ranks/trials.jsonl"),
         8: ("snapshot-8", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
-        9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
+        9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a pilot": {

@@ -122,10 +122,10 @@ def install_fake_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeS
 
 
 def read_job_command(folder: Path) -> list[str]:
-    """Return the arguments of dsgd-bench in the script of a pilot's job."""
-    script = (folder / "job.sh").read_text()
+    """Return the arguments of dsgd-bench in the script of a job."""
+    script = (folder / "job.sh").read_text().replace("\\\n", "")
     (line,) = re.findall(r"-m dsgd_bench (.*) &", script)
-    return shlex.split(line)
+    return [word.replace("$folder", str(folder)) for word in shlex.split(line)]
 
 
 def shorten_timeout(response, monkeypatch):

@@ -1,14 +1,18 @@
-"""The job that `submit` queues for a long pilot or search."""
+"""The job that `submit` queues for the long searches of ``--tune``."""
 
+import re
+import shlex
 from pathlib import Path
 
 import pytest
 
 from dsgd_bench.batch.script import replace_command
 from dsgd_bench.batch.slurm.options import find_value, variables_to_hide
-from dsgd_bench.cli import login_node
+from dsgd_bench.cli import login_node, tuning_job
 from dsgd_bench.cli.dispatch import main
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.trace import command_record
+from tests.support.processes import fake_slurm
 from tests.support.processes.fake_slurm import install_fake_slurm, read_job_command
 
 STUDY = """
@@ -39,7 +43,7 @@ MEASURED = "--set=compute.mode=measured", "--set=compute.seconds=0"
 @pytest.mark.parametrize(
     ("options", "message", "nodes"),
     [
-        ([PILOT], "the pilot takes about", 1),
+        (["--tune", PILOT], "the pilot takes an unknown time", 1),
         (["--tune"], "searching in the simulator", 1),
         (["--tune", MPI], "searching on MPI", 3),
         (["--tune", *MEASURED], "the study needs a GPU", 3),
@@ -57,7 +61,7 @@ def test_the_job_comes_from_the_template_and_holds_its_runs(
 
     (folder,) = slurm.records()
     script = (folder / "job.sh").read_text()
-    assert ("--tune" in read_job_command(folder)) == ("--tune" in options)
+    assert read_job_command(folder)[-1] == f"--tuning-job={folder.resolve()}"
     assert "module load site-mpi" in script
     assert "export SITE_READY=yes" in script
     assert find_value(script, "--ntasks") == str(2 * nodes)
@@ -80,20 +84,52 @@ def test_submitted_jobs_do_not_inherit_the_end_of_the_submitting_job(monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [[PILOT], ["--tune", "--set=tune.trials=4"]])
+@pytest.mark.parametrize("options", [[PILOT], []])
 def test_the_job_does_the_work_as_submitted_and_queues_the_trials(
     options, tmp_path, monkeypatch
 ):
     slurm = install_fake_slurm(tmp_path, monkeypatch)
     monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
     Path("study.toml").write_text(STUDY)
+    Path("machine.toml").write_text(
+        f'{fake_slurm.MACHINE}options = ["--dependency=afterok:7"]'
+    )
+    monkeypatch.setenv("SLURM_MPI_TYPE", "pmix v4")
+    for name in ("SLURM_JWT", "SLURM_SITE_TOKEN"):
+        monkeypatch.setenv(name, "hunter2")
     changes = "--set=study.nodes=1", "--set=compute.device=cpu"
-    assert slurm.submit(*options, *changes) == 0
+    for _ in range(2):
+        assert slurm.submit("--tune", "--set=tune.trials=4", *options, *changes) == 0
     (folder,) = slurm.records()
     Path("study.toml").unlink()
 
     monkeypatch.setenv("SLURM_JOB_ID", "101")
+    script = (folder / "job.sh").read_text()
+    assert "hunter2" not in script
+    for line in re.findall(r"^export (\w+_SLURM_.*)", script, re.MULTILINE):
+        monkeypatch.setenv(*shlex.split(line)[0].split("="))
     assert main(read_job_command(folder)) == 0
-    (listed,) = filter(None, map(Path.read_text, Path().rglob("jobs/*/trials.txt")))
-    assert "sgp" in listed.lower()
-    assert slurm.sbatch_calls() == 2
+    (tuned,) = Path().rglob("jobs/*-ranks")
+    assert "sgp" in (tuned / "trials.txt").read_text().lower()
+    assert slurm.environment_of("sbatch")["SLURM_MPI_TYPE"] == "pmix v4"
+    scripts = [script, (tuned / "job.sh").read_text()]
+    assert [find_value(text, "--dependency") for text in scripts] == ["afterok:7", ""]
+    (command,) = command_record.read(tuned.parents[1])
+    assert "submit study.toml" in command.line
+
+
+def test_a_job_that_may_not_submit_names_the_login_node(tmp_path, monkeypatch, capsys):
+    slurm = install_fake_slurm(tmp_path, monkeypatch)
+    monkeypatch.setattr(login_node, "MAX_SECONDS", 0.0)
+    Path("study.toml").write_text(STUDY)
+    assert slurm.submit("--tune", MPI, "--set=compute.device=cpu") == 0
+    (folder,) = slurm.records()
+    tuned = Path("tuned.toml")
+    tuned.write_text(fake_slurm.STUDY)
+    monkeypatch.setattr(tuning_job, "tune_and_print", lambda *_: (None, tuned))
+    slurm.set_sbatch_script(
+        "echo 'sbatch: error: Batch job submission failed: Access/permission "
+        "denied' >&2; exit 1"
+    )
+    assert main(read_job_command(folder)) == 2
+    assert capsys.readouterr().err.endswith("on the login node: tuned.toml\n")

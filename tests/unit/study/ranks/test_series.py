@@ -85,6 +85,15 @@ def test_a_cluster_launches_every_trial(jobs, monkeypatch):
     assert identify_series(trial, Machine()) is None
 
 
+@pytest.mark.parametrize(
+    ("option", "is_shared"), [("--mpi=pmi2", True), ("--input=none", False)]
+)
+def test_the_runs_of_a_plan_share_a_step(option, is_shared, jobs, monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    machine = Machine(launcher=("srun", option, "-n", "{ranks}"))
+    assert bool(identify_series(jobs[0].trial, machine, is_planned=True)) == is_shared
+
+
 def test_any_path_fits_in_one_line():
     assignment = Assignment(Path(os.fsdecode(b" a\n\xff/job.json")), ".probe-1")
     (line,) = assignment.to_line().encode("ascii").splitlines()

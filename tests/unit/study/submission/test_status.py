@@ -70,15 +70,14 @@ def test_counts_each_trial_once_and_shows_failure_reasons(
     ],
 )
 def test_an_active_job_holds_the_trials_that_confirm_its_leads(
-    options, job, expected, submit_folder, slurm_control, capsys
+    options, job, expected, submit_folder, slurm_control
 ):
     run_submit(*options)
-    assert ("12 more trials" in capsys.readouterr().out) == bool(options)
     submission = build_submission(submit_folder)
     first = next(trial for trial in submission.study.trials if trial.ranks == 4)
     added = structs.replace(first, repeat=3, seed=3)
     pending.update_list(submission.folder, [added])
-    (slurm_control / "queue").write_text(f"101|RUNNING\n102|{job}\n")
+    (slurm_control / "queue").write_text(f"101|{job}\n102|{job}\n")
     assert status.read_status(submission.folder).trials[trial_id(added)][1] == expected
 
 
