@@ -98,7 +98,7 @@ def _describe_assumptions(groups: Sequence[TrialGroup]) -> Iterator[str]:
 
     if any(group.is_awaited for group in groups[:-1]):
         yield "the other jobs wait for the first one, because they need its runs"
-    trials = [trial for group in groups for trial in group.trials]
+    trials = [trial for group in groups if not group.plan for trial in group.trials]
     if any(map(gpu_estimate.applies_to, trials)):
         yield gpu_estimate.NOTE
     if any(trial.measure.stop_at_target for trial in trials):

@@ -16,7 +16,6 @@ from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.submission import plan_job, plan_submission, replaced_jobs, submit
 from dsgd_bench.sweep import pilot
-from dsgd_bench.trace import pending
 
 
 def tune_or_queue(submission: Submission, arguments: argparse.Namespace) -> bool:
@@ -30,15 +29,14 @@ def tune_or_queue(submission: Submission, arguments: argparse.Namespace) -> bool
         replace_with_tuned(arguments)
     except login_node.JobDueError as due:
         untuned = replace(submission, study=read_named_study(arguments))
-        _queue(untuned, due.ranks, is_part=bool(arguments.nodes))
+        _queue(untuned, due.ranks)
         return False
     return True
 
 
-def _queue(submission: Submission, ranks: int, *, is_part: bool) -> None:
+def _queue(submission: Submission, ranks: int) -> None:
     request = plan_job.build_request(submission, "tuning", ranks)
     with submit.lock_jobs_folder(submission.folder / JOBS_FOLDER):
-        pending.reserve(submission.folder, [request.key], is_part=is_part)
         jobs = records.read_records(submission.folder / JOBS_FOLDER)
         job_states = registry.query_states(jobs)
         active = {k: x for k, x in jobs.items() if states.is_active(job_states[k])}

@@ -29,6 +29,8 @@ class Progress:
         Whether the folder has the whole answer.
     has_failure : bool
         Whether a run of these batches has failed.
+    has_stale : bool
+        Whether it stops at a stale run.
     error : DsgdError or None
         The error with which the plan itself has stopped.
     """
@@ -36,6 +38,7 @@ class Progress:
     batches: list[Batch] = field(default_factory=list)
     is_finished: bool = False
     has_failure: bool = False
+    has_stale: bool = False
     error: DsgdError | None = None
 
     def list_trials(self, purpose: Purpose) -> list[Trial]:
@@ -62,6 +65,7 @@ def read_progress(
         located = [(trial, locate(trial, purpose)) for trial in batch.trials]
         progress.has_failure |= any(place.has_failed for _, place in located)
         if any(trial_id(trial) in stale for trial in batch.trials):
+            progress.has_stale = True
             return None
         if purpose is Purpose.ANSWER:
             has_runs = all(place.ready.exists() for _, place in located)

@@ -13,7 +13,9 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
+from dsgd_bench.study.batch_costs import RunCosts
 from dsgd_bench.study.experiments import is_workload
+from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.study.reuse import disturbed_trials, review
 from dsgd_bench.study.submission import plan_job, replaced_jobs, submit
 from dsgd_bench.study.submission.plan_job import PlanRequest
@@ -153,23 +155,43 @@ def find_holder(
     return None
 
 
+def _estimate_seconds(submission: Submission, due: Sequence[Size]) -> dict[str, float]:
+    """Return the seconds of each request by its key, and of `Purpose.PILOT`."""
+    study, machine = submission.study, submission.machine
+    # A forecast would take stale runs for finished ones.
+    has_stale = any(progress.has_stale for _, progress in due)
+    results = None if has_stale else submission.results
+    forecast = forecast_batches(study, machine, results, confirms=submission.confirms)
+    keys = {(request.ranks, request.nodes): request.key for request, _ in due}
+    seconds = dict.fromkeys([Purpose.PILOT, *keys.values()], 0.0)
+    for run in RunCosts(study, machine).time_on_mpi(forecast.steady):
+        key = keys.get((run.trial.mpi_ranks, run.trial.nodes))
+        if run.purpose is Purpose.PILOT:
+            seconds[Purpose.PILOT] += run.duration.total
+        elif key:
+            seconds[key] += run.duration.total
+    return seconds
+
+
 def _build_groups(
     submission: Submission, due: Sequence[Size], *, is_shared: bool
 ) -> list[TrialGroup]:
     """Return the jobs in order; `is_shared` if all need the largest one's runs."""
-    groups = [plan_job.build_group(submission, request) for request, _ in due]
+    seconds = _estimate_seconds(submission, due)
+    groups = [plan_job.build_group(submission, x, seconds[x.key]) for x, _ in due]
     request, progress = due[0]
     if progress.batches[-1].purpose is Purpose.PILOT:
         references = request.read_experiment().references
         ranks = max(reference.trial.mpi_ranks for reference in references)
         pilot_request = plan_job.build_request(submission, "pilot", ranks)
-        pilot = plan_job.build_group(submission, pilot_request)
+        pilot = plan_job.build_group(submission, pilot_request, seconds[Purpose.PILOT])
         # A second wait in the queue is worth it only if many nodes would be idle long.
         saves_nodes = 2 * pilot.nodes <= groups[0].nodes and submission.machine.slurm
         if ranks > request.ranks or (saves_nodes and is_workload(submission.study)):
             groups.insert(0, replace(pilot, is_awaited=True))
         else:
-            groups[0] = replace(groups[0], is_awaited=True)
+            total = seconds[Purpose.PILOT] + seconds[request.key]
+            groups[0] = replace(groups[0], seconds=total, is_awaited=True)
     largest = max(trial.mpi_ranks for trial in submission.study.trials)
     return [
         replace(x, is_awaited=True) if is_shared and x.ranks == largest else x
