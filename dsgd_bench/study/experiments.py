@@ -117,8 +117,11 @@ def read_experiment(
         row_keys=row_keys,
     )
     if is_raced:
-        conditions = group_by(candidates, experiment.identify_condition)
-        raced = [x for members in conditions for x in _with_plain_ddp(members)]
+        raced = []
+        for members in group_by(candidates, experiment.identify_condition):
+            is_largest = members[0].mpi_ranks == experiment.largest_size
+            has_race = is_largest or experiment.races_all_sizes
+            raced += _with_plain_ddp(members) if has_race else members
         experiment = replace(experiment, candidates=tuple(raced))
     return experiment
 

@@ -18,12 +18,12 @@ from dsgd_bench.sweep import pilot
 from dsgd_bench.sweep.experiment import identify_optimizer
 from dsgd_bench.sweep.forms import Form, group_by, list_best_of_families, sort_by_time
 from dsgd_bench.sweep.priors import ADDED_RATE_FACTOR
-from dsgd_bench.sweep.race import Arm, Race, Side, move_rate
+from dsgd_bench.sweep.race import PLAIN_SEEDS, Arm, Race, Side, move_rate
 from dsgd_bench.sweep.selection import explain_omission
 from dsgd_bench.sweep.stages import Omitted, Run, Stage
 
-PLAIN_SEEDS, ADDED_SEEDS = 2, 3
-"""The seeds of plain DDP, and of the search of an added algorithm's rate."""
+ADDED_SEEDS = 3
+"""The seeds of the search of an added algorithm's rate."""
 
 CONTROL_BUDGET = 1.5
 """The control's budget over the winner's time. Beyond it, the report does not warn."""
@@ -47,7 +47,8 @@ def race_condition(
     forms: Sequence[Form], calibration: pilot.Calibration, min_seeds: int
 ) -> Stage[Entries]:
     """Race a condition's forms; then time plain DDP and the control."""
-    race = Race(calibration.training, calibration.cost, calibration.samples)
+    training = calibration.training if calibration.cost else 0.0  # no pilot has run
+    race = Race(training, calibration.cost, calibration.samples)
     rivals = Side([x for x in forms if not (x.is_all_reduce or x.is_control)])
     baselines = _merge_equal_trainings([x for x in forms if x.is_all_reduce])
     all_reduce = Side(baselines + _list_at_rivals_rates(baselines, rivals.forms))

@@ -96,7 +96,7 @@ def calibrate(experiment: Experiment) -> Stage[list[Calibration]]:
         calibrations.append(pilot.conclude(max(losses)))
         notes += pilot.describe()
     if notes:
-        yield Batch(Purpose.PILOT, notes=notes)
+        yield Batch(Purpose.PILOT, notes=list(dict.fromkeys(notes)))
     return calibrations
 
 
@@ -143,7 +143,7 @@ class _Pilot:
         runs: dict[float, Run] = {}
 
         def read_loss(lr: float) -> float:
-            return _interpolate(runs[lr], self._training)
+            return runs[lr].find_loss(self._training)
 
         best = self.trial.optimizer.lr
         for ratio in RATE_RATIOS:
@@ -208,16 +208,16 @@ class _Pilot:
     def _choose_target(self) -> float:
         initial = min(run.curve[0][1] for run in self._runs)
         zero = min(ZERO_LOSS, ZERO_FRACTION * initial)
-        early = [_interpolate(run, EARLY * self._training) for run in self._runs]
+        early = [run.find_loss(EARLY * self._training) for run in self._runs]
         if all(0 <= loss <= zero for loss in early) and not self._has_written_budget:
             raise ConfigError(
                 "the loss is zero after a few steps, so all algorithms would tie: "
                 "check that no input gives away the label, or set measure.target to "
                 f"run anyway{self._reference.task}"
             )
-        usual = statistics.median(_interpolate(x, self._training) for x in self._runs)
+        usual = statistics.median(x.find_loss(self._training) for x in self._runs)
         late = LATEST_CROSSING * self._training
-        target = max(usual, *(_interpolate(run, late) for run in self._runs))
+        target = max(usual, *(run.find_loss(late) for run in self._runs))
         if not target < initial:
             raise ConfigError(
                 "the loss differs more between seeds than it falls in the target's "
@@ -321,14 +321,6 @@ class _Pilot:
             )
 
 
-def _interpolate(run: Run, samples: float) -> float:
-    """Return the loss after some samples; infinite if the run has diverged."""
-    points, losses = zip(*run.curve, strict=True)
-    if math.inf in losses:
-        return math.inf
-    return float(np.interp(samples, points, losses))
-
-
 def _find_crossing(run: Run, target: float) -> float:
     """Return the samples from which the loss stays at or below a target."""
     crossing, (earlier_samples, earlier_loss) = math.inf, run.curve[0]
@@ -343,7 +335,7 @@ def _find_crossing(run: Run, target: float) -> float:
 
 
 def _has_learned(run: Run) -> bool:
-    initial, final = run.curve[0][1], _interpolate(run, math.inf)
+    initial, final = run.curve[0][1], run.find_loss(math.inf)
     return final < initial - MIN_FALL * abs(initial)
 
 

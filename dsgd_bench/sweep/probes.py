@@ -69,12 +69,21 @@ def predict_forms(
     for family in group_by(candidates, identify_family):
         index = experiment.find_reference(family[0])
         calibration = None if index is None else calibrations[index]
-        stages.append(_probe_family(family, experiment, calibration))
+        members = _with_written_budget(family) if calibration else family
+        stages.append(_probe_family(members, experiment, calibration))
     probed = Probed([], [])
     for forms, omitted in (yield from together(stages)):
         probed.forms.extend(forms)
         probed.omitted.extend(omitted)
     return probed
+
+
+def _with_written_budget(family: Sequence[Trial]) -> Sequence[Trial]:
+    """Return forms whose written budget has not grown with their accumulation."""
+    first = min(family, key=lambda trial: trial.compute.accumulation)
+    if first.origins["budget"] != "written":
+        return family
+    return [structs.replace(trial, budget=first.budget) for trial in family]
 
 
 def _probe_family(

@@ -56,6 +56,9 @@ MIN_SEEDS, PRECISION, MAX_TRAININGS = 4, 1.2, 100
 """After these seeds, a race ends once its interval spans at most this factor each way,
 or once a further round would exceed the samples of so many trainings."""
 
+PLAIN_SEEDS = 2
+"""The seeds of plain DDP, and of all-reduce if every rival has crashed."""
+
 
 class Arm(NamedTuple):
     """A form, with its first rate times `RATE_RATIO` to the power `level`."""
@@ -70,7 +73,7 @@ class Attempt(NamedTuple):
     Attributes
     ----------
     seconds : float
-        The time to target, or for a miss about `MISS_FACTOR` times the `limit`.
+        The time to target, or for a miss `MISS_FACTOR` times the `limit`.
     limit : float
         The seconds that its budget allowed.
     can_extend : bool
@@ -78,6 +81,7 @@ class Attempt(NamedTuple):
     """
 
     trial: Trial
+    run: Run
     seconds: float
     limit: float
     is_miss: bool
@@ -107,7 +111,8 @@ class Race:
     Attributes
     ----------
     training : float
-        The samples of one training, in which the `cost` is limited.
+        The samples of one training, in which the `cost` is limited; 0 for those of the
+        first run.
     cost : float
         The samples so far, including those of the pilot.
     pilot_samples : sequence of float
@@ -138,6 +143,7 @@ class Race:
             count += 1
             yield from self.add_round([all_reduce, rivals], count)
             if all_reduce.leader is None or rivals.leader is None:
+                yield from self.add_round([all_reduce], max(min_seeds, PLAIN_SEEDS))
                 return
             pairs = self.attempts[all_reduce.leader], self.attempts[rivals.leader]
             ratios = [own.seconds / other.seconds for own, other in zip(*pairs)]  # noqa: B905
@@ -225,6 +231,10 @@ class Race:
             lag = math.log(own.seconds / other.seconds)
             if own.is_miss and not other.is_miss:  # its budget may have been shorter
                 lag = max(lag, math.log(MISS_FACTOR))
+            elif other.is_miss and not own.is_miss:
+                lag = min(lag, -math.log(MISS_FACTOR))
+            elif own.is_miss:
+                lag = _compare_misses(own, other)
             lags.append(lag)
         return statistics.fmean(lags)
 
@@ -300,20 +310,18 @@ class Race:
         form, has_own_budget = arm.form, trial.origins.get("budget") == "race"
         is_miss = not 0 < run.seconds < math.inf
         samples = run.trained_samples
-        if has_own_budget:
-            samples = trial.budget.samples or samples
-        elif is_miss and form.samples < math.inf:  # a diverged run may end early
-            samples = max(samples, form.samples)
+        if has_own_budget or is_miss:  # a diverged run may end early
+            samples = _count_allowed_samples(trial, run)
         self.cost += samples
+        self.training = self.training or min(samples, run.samples)
         if not is_miss:  # this pace includes a rival's final all-reduce
             self._paces[form] = run.seconds / run.samples
         pace = self._paces.setdefault(form, run.pace or form.pace)
 
-        seconds, limit = run.seconds, samples * pace
-        if is_miss:
-            seconds = MISS_FACTOR * limit * (1 + _rank_miss(arm, run) / 100)
         can_extend = is_miss and has_own_budget and samples < form.max_samples
-        attempt = Attempt(trial, seconds, limit, is_miss, can_extend)
+        limit = samples * pace
+        seconds = MISS_FACTOR * limit if is_miss else run.seconds
+        attempt = Attempt(trial, run, seconds, limit, is_miss, can_extend)
         self.attempts[arm][number : number + 1] = [attempt]
 
 
@@ -323,9 +331,29 @@ def move_rate(trial: Trial, level: int) -> Trial:
     return structs.replace(trial, optimizer=structs.replace(trial.optimizer, lr=lr))
 
 
-def _rank_miss(arm: Arm, run: Run) -> float:
-    """Return about 1; less for a lower loss or, after a divergence, a lower rate."""
-    initial, final = run.curve[0][1], run.curve[-1][1]
-    if final <= initial:
-        return max(0.0, 1 - (initial - final) / (abs(initial) or 1))
-    return 1.1 + arm.level / 100
+def _count_allowed_samples(trial: Trial, run: Run) -> float:
+    budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
+    limits = (
+        budget.samples,
+        (budget.epochs or 0) * run.epoch_samples,
+        (budget.steps or 0) * count_workers(trial) * trial.step_batch,
+        (budget.seconds or 0) / (run.pace or math.inf),
+    )
+    return min(filter(None, limits), default=run.trained_samples)
+
+
+def _compare_misses(own: Attempt, other: Attempt) -> float:
+    """Return a small lag, which is negative if `own` has come closer to the target."""
+    if own.can_extend and FIRST_BUDGET * own.limit < other.limit:
+        return math.log(own.limit / other.limit)  # as the leader, it gets more time
+    ranks = []
+    for attempt in own, other:
+        run, samples = attempt.run, attempt.run.trained_samples
+        if own.can_extend:  # a mispredicted pace has made one of the two runs longer
+            samples *= min(own.limit, other.limit) / attempt.limit
+        initial, loss = run.curve[0][1], run.find_loss(samples)
+        if loss <= initial < math.inf:
+            ranks.append((loss - initial) / (abs(initial) or 1))
+        else:  # of two diverged runs, the one with the lower rate is closer
+            ranks.append(1 + math.tanh(attempt.trial.optimizer.lr))
+    return (ranks[0] - ranks[1]) / 100

@@ -5,6 +5,8 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+import numpy as np
+
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.spec.trial import Trial
@@ -86,6 +88,13 @@ class Run(NamedTuple):
     def trained_samples(self) -> float:
         """The samples until the end of the run."""
         return self.curve[-1][0] if self.curve else 0.0
+
+    def find_loss(self, samples: float) -> float:
+        """Return the loss after some samples; infinite if the run has diverged."""
+        points, losses = zip(*self.curve, strict=True)
+        if math.inf in losses:
+            return math.inf
+        return float(np.interp(samples, points, losses))
 
 
 Stage = Generator[Batch, Sequence[Run], Result]
