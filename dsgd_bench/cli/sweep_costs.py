@@ -76,6 +76,11 @@ def summarize(
         lines.append(
             "    that gradient time is assumed: give yours to plan as --gradient-time"
         )
+    pilot = [run.trial for run in steady if run.purpose is Purpose.PILOT]
+    if any(x.measure.has_target and x.origins["budget"] != "written" for x in pilot):
+        lines.append(
+            "    your target is assumed to take --target-steps; only the pilot can tell"
+        )
     if machine.slurm and not machine.links.bandwidth:
         lines.append(
             "    links of 10 Gbit/s are assumed: give yours as links.bandwidth in the "

@@ -18,7 +18,7 @@ from dsgd_bench.study.driver import without_models
 from dsgd_bench.study.durations import STOPPED_BUDGET
 from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.run_reader import read_run
-from dsgd_bench.sweep import plan
+from dsgd_bench.sweep import pilot, plan
 from dsgd_bench.sweep.experiment import Experiment, identify_optimizer
 from dsgd_bench.sweep.priors import count_workers
 from dsgd_bench.sweep.stages import Batch, Purpose, Run, drive
@@ -183,7 +183,7 @@ class _Rehearsal:
         samples = self._count_samples(trial)
         fall = LOSS_FALL * samples / self._count_samples(first) / need
         return Run(
-            samples=STOPPED_BUDGET * samples,
+            samples=samples / pilot.LENGTH,
             curve=[(0.0, 1.0), (samples, 1 - fall)],
             epoch_samples=self._costs.estimate(trial).samples,
         )
