@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import (
     Study,
     Trial,
 )
-from dsgd_bench.study import plan, requested_gpus
+from dsgd_bench.study import plan, problem_cache, requested_gpus
 from dsgd_bench.sweep.experiment import (
     ROW_KEYS,
     Experiment,
@@ -279,7 +279,7 @@ def _read_parameters(name: str | None) -> dict[str, inspect.Parameter]:
 
 def _guess_loss(trial: Trial) -> float:
     """Return the loss of predicting a data file's label without any input."""
-    problem = plan.build_problem(trial)
+    problem = problem_cache.build_problem(trial)
     preprocessing = extras_of(problem).preprocessing
     if is_regression(preprocessing):
         is_standardized = preprocessing["target_scale"] != 1
@@ -301,8 +301,8 @@ def _with_plain_ddp(condition: Sequence[Trial]) -> list[Trial]:
     """Add overlapped all-reduce in float32 at the user's batch, if there are rivals."""
     baselines, has_rival = [], False
     for trial in condition:
-        algorithm = ALGORITHMS[trial.algorithm.kind]
-        has_rival |= not (algorithm.is_all_reduce or algorithm.control)
+        facts = ALGORITHMS[trial.algorithm.kind]
+        has_rival |= not (facts.is_all_reduce or facts.control)
         is_flat = not trial.cell.is_per_node
         if is_flat and trial.algorithm.kind in (BASELINE, OVERLAPPED_BASELINE):
             baselines.append(trial)

@@ -60,6 +60,17 @@ def test_a_race_with_written_settings_has_a_range(written):
     assert count_seeds(noisy) > count_seeds(steady) == MIN_SEEDS
 
 
+def test_a_data_file_races_only_its_largest_size(tmp_path):
+    table = tmp_path / "table.csv"
+    rows = [f"{index % 7},{index % 11},{index % 2}" for index in range(600)]
+    table.write_text("\n".join(["a,b,label", *rows]))
+    problem = f"problem={{kind='mlp', file='{table}', label='label', batch=4}}"
+    study = read_study("sweep", [*DIGITS, "study.ranks=[2,4]", problem])
+    steady, _, _ = forecast_batches(study, Machine())
+    assert {x.mpi_ranks for x in list_trials(steady, Purpose.RACE)} == {4}
+    assert {x.mpi_ranks for x in list_trials(steady, Purpose.ANSWER)} == {2}
+
+
 def test_an_ordinary_study_is_its_one_batch():
     study = read_study("sweep", DIGITS)
     steady, noisy, answer = forecast_batches(study, Machine())
@@ -99,7 +110,7 @@ def test_the_runs_of_a_size_share_one_launch(monkeypatch):
         return sum(run.duration.setup > 0 for run in runs), len(runs)
 
     assert count_launches(Machine())[0] == 2  # the pilot has one rank
-    launches, runs = count_launches(Machine(launcher=("srun", "-n", "{ranks}")))
+    launches, runs = count_launches(Machine(launcher=("aprun", "-n", "{ranks}")))
     assert launches == runs
 
 
