@@ -133,7 +133,7 @@ class RunGroup:
 
         For a row of a race, it is the geometric mean of `count_raced_seconds`.
         """
-        if self.is_raced and self.times and min(self.times) > 0:
+        if self.is_raced and any(self.times):
             return _average(self.values(self.count_raced_seconds))
         times = map(censored_time_to_target, self.runs)
         ends = [time.seconds for time in times if time and not time.done]
@@ -152,7 +152,7 @@ class RunGroup:
         if not run.trial.target:
             return run.times.per_epoch
         if not missed_target(run):
-            return run.target.seconds
+            return run.target.seconds or None  # the initial model may meet the target
         return MISS_FACTOR * self.find_allowed_seconds(run) or None
 
     def find_allowed_seconds(self, run: RunMetrics) -> float:

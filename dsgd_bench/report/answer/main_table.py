@@ -121,7 +121,9 @@ def describe_marks(columns: Sequence[Column]) -> str:
         sentences.append(f"{VARIANT_MARK} marks our variant of an algorithm.")
     cells = [cell for row in rows.values() for cell in zip(row, columns, strict=True)]
     if any(table.has_fewer_seeds(*cell) for cell in cells):
-        sentences.append(f"{table.FEWER_SEEDS} marks a row that ran on fewer seeds.")
+        sentences.append(
+            f"{table.FEWER_SEEDS} marks a time from fewer seeds, which may be luck."
+        )
     if _shows_prediction(columns, rows):
         sentences.append(omitted_rows.EXPLANATION)
     elif any(form.throughput for column in columns for form in column.omitted):

@@ -206,6 +206,8 @@ def _plot_bars(axes: Axes, panel: Panel) -> None:
             colors.append(PARTS[part][1])
             left = right
         text, x = table.format_time(left), left
+        if table.has_fewer_seeds(bar.config, panel.column):
+            text += table.FEWER_SEEDS
         if left > limit:
             largest = max(bar.parts, key=bar.parts.__getitem__).replace("_", " ")
             text = f"{text}, mostly {largest} \N{RIGHTWARDS ARROW}"
