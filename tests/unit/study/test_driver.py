@@ -33,7 +33,7 @@ def simulate(results):
 def read_answer(results):
     (study,) = read_report(results / "sweep").studies
     (verdict,) = study.verdicts
-    rows = sorted((run.trial.id, run.target.seconds) for run in study.rows)
+    rows = sorted((run.trial.id, run.target.seconds) for run in study.selected.rows)
     return verdict.result.speedup, verdict.result.interval, rows
 
 
@@ -138,7 +138,7 @@ def test_a_crashing_rival_is_left_out_until_it_runs(undisturbed, tmp_path, monke
 
 @pytest.mark.parametrize("line", ["tune sweep", "simulate sweep --tune"])
 def test_tuning_starts_from_the_pilot(line, command):
-    changes = [f"--set={change}" for change in (*CHANGES, "tune.trials=3")]
+    changes = [f"--set={change}" for change in (*CHANGES, "tune.trials=4")]
     status, errors = command(*shlex.split(line), *changes, "-j1")
     assert status == 0, errors
     (path,) = Path().rglob("*tuned*.toml")
