@@ -11,11 +11,11 @@ from typing import Any
 from dsgd_bench.config import loaded_modules, sweep, tuned
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.pinning import pin_references
-from dsgd_bench.config.standard.benchmark import BENCHMARK, SIZE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import WorkloadSettings
+from dsgd_bench.spec.benchmark import BENCHMARK, SIZE
 from dsgd_bench.spec.trial import Trial
 
 ADVISED_OPTIMIZERS = {

@@ -13,6 +13,9 @@ from dsgd_bench.spec.ranges import (
     Seconds,
 )
 
+BENCHMARK, SIZE = "benchmark", "size"
+"""The tables that make a study a benchmark."""
+
 FIRST_MARKED_VERSION = 2
 """First version that ranks by predicted hours; version 1 ranks by throughput."""
 

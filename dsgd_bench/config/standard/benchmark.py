@@ -19,10 +19,8 @@ from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.problems.synthetic import torch_supports_gpus
 from dsgd_bench.spec import schema
-from dsgd_bench.spec.benchmark import REPORT_FIELDS, BenchmarkSpec
+from dsgd_bench.spec.benchmark import BENCHMARK, REPORT_FIELDS, SIZE, BenchmarkSpec
 from dsgd_bench.spec.trial import Trial
-
-BENCHMARK, SIZE = "benchmark", "size"
 
 COMPUTED, EMULATED, GPU = "computed", "emulated", "gpu"
 """The tables of a size that apply only to some of its trials."""

@@ -13,12 +13,13 @@ from dsgd_bench.arrays.cuda_environment import format_install_command
 from dsgd_bench.batch.slurm import allocated_gpus, gpus
 from dsgd_bench.config.overrides import budgets
 from dsgd_bench.config.standard import benchmark, own_model
-from dsgd_bench.config.standard.benchmark import BENCHMARK, EMULATED, SIZE
+from dsgd_bench.config.standard.benchmark import EMULATED
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.config.standard.simulated_workload import replace_workload
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment, job_gpus
+from dsgd_bench.spec.benchmark import BENCHMARK, SIZE
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import (
     CPU_UPDATE,

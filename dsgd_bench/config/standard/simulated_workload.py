@@ -4,12 +4,13 @@ import msgspec
 from msgspec import structs
 
 from dsgd_bench import problems
-from dsgd_bench.config.standard.benchmark import BENCHMARK, EMULATED, SIZE
+from dsgd_bench.config.standard.benchmark import EMULATED
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.problems.base import extras_of
 from dsgd_bench.problems.usage import Usage
+from dsgd_bench.spec.benchmark import BENCHMARK, SIZE
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.spec.ranges import MAX_VECTOR_LENGTH
 from dsgd_bench.spec.trial import Study
