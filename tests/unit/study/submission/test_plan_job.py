@@ -23,12 +23,12 @@ STUDY = """\
 study = { ranks = 2, reference_ranks = 2, budget = { samples = 160 } }
 problem = { kind = "mlp", file = "table.csv", batch = 4 }
 algorithm = { kind = "mine.py:my_sgd" }
-optimizer = { lr = 0.05 }
+optimizer = { lr = 0.005 }
 compute = { mode = "emulated", seconds = 0.001 }
 tune = { pilot = true }
 """
 
-TABLE = "".join(f"{row % 7},{row % 5},{row / 10}\n" for row in range(60))
+TABLE = "".join(f"{row % 7},{row % 5},{(row % 7 + row % 5) / 3}\n" for row in range(60))
 
 MACHINE = fake_slurm.MACHINE.replace('"true"', '"mpiexec"')
 
