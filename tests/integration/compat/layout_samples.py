@@ -168,12 +168,6 @@ def write_fingerprints():
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
 
 
-def write_pilot_record():
-    standard_results.record_pilot()
-    standard_results.record_pilot_rows()
-    return {"record of a pilot": files("results/study/pilot/*.json")}
-
-
 def write_workload_record():
     return {"record of a workload": workload_records.record_workload()}
 
@@ -194,7 +188,6 @@ WITHOUT_TORCH = (
     write_machine_files,
     write_fingerprints,
     write_benchmark_record,
-    write_pilot_record,
     write_seed_record,
     write_workload_record,
 )

@@ -109,12 +109,6 @@ OTHER_FORMATS = {
         9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
-    "record of a pilot": {
-        1: ("pilot-1", "results/study/pilot/154afaa2bf27f217.json"),
-        2: ("pilot-2", "results/study/pilot/d2f2e6218b0b6108.json"),
-        3: ("pilot-3", "results/study/pilot/d2f2e6218b0b6108.json"),
-        4: ("pilot-4", "results/study/pilot/d2f2e6218b0b6108.json"),
-    },
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },
@@ -124,6 +118,7 @@ OTHER_FORMATS = {
         3: ("commands-3", "results/confirmed/commands.json"),
         4: ("commands-4", "results/confirmed/commands.json"),
         5: ("commands-5", "results/confirmed/commands.json"),
+        6: ("commands-6", "results/raced/commands.json"),
     },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),

@@ -2,9 +2,10 @@
 
 import json
 import random
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import combinations
 from pathlib import Path
 from unittest import mock
 
@@ -33,7 +34,7 @@ exclude = [{ when = { slowdown.factor = 20 }, keep_largest = true, reason = "lon
 
 FOLDER = Path("results/tiny")
 KINDS = ("allreduce", "adpsgd", "sgp")
-SIMULATE_STUDY = simulation.simulate_study
+OPEN_SIMULATOR = simulation.open_simulator
 
 PROBED_STUDY = STUDY.replace("0.002 }", "0.002, parameters = 100_000 }")
 PROBED_STUDY += "forms = { accumulation = [1, 2], probe = true }\n"
@@ -76,17 +77,26 @@ class Command:
     def ids(self):
         return set(map(trial_id, self.study.trials))
 
-    def run(self, *options, simulate=SIMULATE_STUDY):
+    def run(self, *options, simulate=None):
+        """Run it; `simulate` gets the simulator, and the arguments of each batch."""
+
+        @contextmanager
+        def open_simulator(*arguments):
+            with OPEN_SIMULATOR(*arguments) as simulator:
+                yield partial(simulate, simulator) if simulate else simulator
+
         words = ["simulate", "tiny.toml", "-j1", *(f"--set={x}" for x in self.changes)]
-        with mock.patch.object(simulation, "simulate_study", simulate):
+        with mock.patch.object(simulation, "open_simulator", open_simulator):
             return dispatch.main([*words, *options])
 
     def interrupt(self, is_reached):
         """Press Ctrl-C once the trials for which `is_reached` holds have finished."""
 
-        def simulate(study, *arguments):
+        def simulate(simulator, study, *arguments):
+            if study.parent:  # a batch of probes
+                return simulator(study, *arguments)
             if reached := tuple(filter(is_reached, study.trials)):
-                SIMULATE_STUDY(structs.replace(study, trials=reached), *arguments)
+                simulator(structs.replace(study, trials=reached), *arguments)
             raise KeyboardInterrupt
 
         with suppress(KeyboardInterrupt):
@@ -96,10 +106,10 @@ class Command:
         """Let a later command start and end during the first round of this one."""
         waiting = [later]
 
-        def simulate(*arguments):
-            if waiting:
+        def simulate(simulator, study, *arguments):
+            if waiting and not study.parent:
                 waiting.pop().run()
-            return SIMULATE_STUDY(*arguments)
+            return simulator(study, *arguments)
 
         self.run(*options, simulate=simulate)
 
@@ -112,6 +122,18 @@ def read_entries():
     return json.loads((FOLDER / command_record.RECORD_FILE).read_text())["commands"]
 
 
+def list_restarted_sizes(history):
+    """Return the sizes at which a race or a narrower command may replace others."""
+    trials = [
+        x for command in command_record.read(FOLDER) for x in command.list_trials()
+    ]
+    sizes = {trial.ranks for trial in trials if trial.cell.role == "leader"}
+    for earlier, later in combinations(history, 2):
+        if earlier.ranks == later.ranks and set(later.kinds) < set(earlier.kinds):
+            sizes.add(later.ranks)
+    return sizes
+
+
 def check_answer(history):
     """Check a folder against its commands, in the order in which they started."""
     report = read_report(FOLDER)
@@ -119,11 +141,16 @@ def check_answer(history):
     finished = {run.trial.id: run.trial for run in study.rows}
     seconds = [x.seconds for x in history if x.ids & finished.keys()][-1]
     current = [x for x in finished.values() if x.factors["compute.seconds"] == seconds]
-    assert {run.trial.id for run in study.selected.rows} == {x.id for x in current}
+    selected = {run.trial.id for run in study.selected.rows}
+    assert selected <= {x.id for x in current}
+    restarted = list_restarted_sizes([x for x in history if x.seconds == seconds])
+    assert selected >= {x.id for x in current if x.ranks not in restarted}
 
     for verdict in study.selected.verdicts:
         ranks = verdict.configs[0].trial.ranks
         shown = {x.trial.facts.form_of or x.trial.algorithm for x in verdict.configs}
+        if ranks in restarted:
+            continue
         commands = [x for x in history if (x.ranks, x.seconds) == (ranks, seconds)]
         # One command alone may define a column, and then has no other rivals.
         is_whole = any(set(command.kinds) == shown for command in commands)
@@ -175,7 +202,6 @@ def test_an_overtaken_command_prints_its_own_answer(options, capsys):
     first.overlap(later, *options)
     printed = capsys.readouterr().out
     assert printed.count(study_outcome.OVERTAKEN_NOTE) == 1
-    assert any(entry["is_round"] for entry in read_entries()) == bool(options)
     (summary,) = json.loads((FOLDER / "summary.json").read_text())["studies"]
     assert first.ids <= set(summary["left_out"])
     assert later.ids.isdisjoint(summary["left_out"])
