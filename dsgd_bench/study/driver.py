@@ -4,6 +4,7 @@ The runs of the pilot, the probes and the race are kept in subfolders. Those tha
 answer shows are copied into the study's folder, which is all that a report reads.
 """
 
+import filecmp
 import math
 import shutil
 import time
@@ -15,6 +16,7 @@ from typing import TypeVar
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import LaunchError, StoppedError, TraceError
 from dsgd_bench.io import machine_faults, printing
@@ -50,8 +52,8 @@ Result = TypeVar("Result")
 Record = Callable[[Study], AbstractContextManager[object]]
 """A function that records a study as the folder's command, while its trials run."""
 
-LOCKED_SECONDS = 1.0
-"""Time between looks at a run that another command is running."""
+RETRY_SECONDS = 1.0
+"""The pause before another try at a run that has failed, or that is locked."""
 
 SILENT = {Purpose.PILOT: "Pilot", Purpose.RACE: "Race"}
 """The purposes whose batches are too small for a progress display, with their names."""
@@ -152,23 +154,23 @@ class Driver:
     def _obtain_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, Run]:
         """Run trials in the subfolder of a purpose, and return their runs by id."""
         places = {x: TrialFolder(self._folder / purpose / x) for x in due}
-        failures = {}
-        for name, trial in due.items():
-            if purpose is Purpose.RACE and not places[name].path.exists():
-                _copy_run(self._places.of(trial), places[name])
-            if self._has_failed_for_good(places[name]):
-                failures[name] = places[name].reason
+        failures = self._prepare_aside(due, purpose)
         skipped = {x for x in due if due[x].mpi_ranks > self._place.max_ranks}
         failures |= _read_larger_runs([places[name] for name in skipped])
         remaining = [due[x] for x in due if x not in failures and x not in skipped]
+        tried: set[str] = set()
         while remaining:
             outcome = self._execute_aside(remaining, purpose)
             skipped.update(map(trial_id, outcome.skipped))
-            failures.update((trial_id(x), reason) for x, reason in outcome.failed)
+            for trial, reason in outcome.failed:
+                # One failure does not show that a form always crashes.
+                if trial_id(trial) in tried or not _may_leave_out(trial, reason):
+                    failures[trial_id(trial)] = reason
+                tried.add(trial_id(trial))
             ended = failures.keys() | {x for x in due if places[x].is_settled}
             remaining = [trial for name, trial in due.items() if name not in ended]
-            if remaining:  # another command has locked them
-                time.sleep(LOCKED_SECONDS)
+            if remaining:
+                time.sleep(RETRY_SECONDS)
 
         runs = {}
         for name, trial in due.items():
@@ -183,6 +185,17 @@ class Driver:
                 self._place.announce(f"{number}: {text}")
         return runs
 
+    def _prepare_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, str]:
+        """Take over the answer's runs, and return the failures that this job skips."""
+        failures = {}
+        for name, trial in due.items():
+            folder = TrialFolder(self._folder / purpose / name)
+            if purpose is Purpose.RACE and not folder.path.exists():
+                _copy_run(self._places.of(trial), folder)
+            if self._has_failed_for_good(trial, folder):
+                failures[name] = folder.reason
+        return failures
+
     def _execute_aside(self, due: Sequence[Trial], purpose: Purpose) -> StudyOutcome:
         study = self._study
         runs = Study(purpose.value, study.path, tuple(due), parent=study.name)
@@ -196,9 +209,9 @@ class Driver:
             )
         return outcome
 
-    def _has_failed_for_good(self, folder: TrialFolder) -> bool:
+    def _has_failed_for_good(self, trial: Trial, folder: TrialFolder) -> bool:
         """Return whether a run has ended two MPI jobs, so that this one skips it."""
-        has_crashed = folder.has_failed and not folder.was_interrupted
+        has_crashed = folder.has_failed and _may_leave_out(trial, folder.reason)
         if not (self._place.is_in_job and has_crashed and not folder.is_settled):
             return False
         if any(earlier.has_failed for earlier in trials.list_superseded(folder)):
@@ -221,6 +234,11 @@ class Driver:
                 self._answered.add(name)
             if due:
                 self._execute_answer(due)
+            elif self._raced:  # this runs nothing, but reviews the folder's others
+                study = structs.replace(self._study, trials=tuple(batch.trials))
+                self._place.execute(study, self._place.results, True)
+            for each in batch.omitted:  # a review that finds stale trials removes these
+                self._store_omission(each)
         outcome = self.outcome
         if outcome.failed or outcome.stopped or outcome.locked:
             return None
@@ -249,17 +267,20 @@ class Driver:
     def _take_from_race(self, trial: Trial) -> bool:
         """Give a trial of the answer its run in the race, if it has one."""
         source, target = self._raced.get(trial_id(trial)), self._places.of(trial)
-        if source is None or trial.measure.save_models:
+        # Only a run of its own has models, which a later command must not displace.
+        if source is None or trial.measure.save_models or target.models():
             return False
 
         def is_other_run(folder: TrialFolder) -> bool:
-            own, other = source.trace.stat(), folder.trace
-            return not other.exists() or own.st_mtime_ns != other.stat().st_mtime_ns
+            other = folder.trace
+            return not (other.exists() and filecmp.cmp(source.trace, other))
 
         if target.path.exists() and is_other_run(target):
             move_aside(target, is_other_run)
         if not target.ready.exists():
             _copy_run(source, target)
+        if not target.ready.exists():  # another command has locked it
+            return False
         if self._has_raced_anew:
             self.outcome.finished += 1
         else:
@@ -298,10 +319,18 @@ def _read_larger_runs(folders: Sequence[TrialFolder]) -> dict[str, str]:
     return {folder.name: folder.reason for folder in folders if folder.has_failed}
 
 
+def _may_leave_out(trial: Trial, failure: str) -> bool:
+    """Return whether a failure could be that of a rival, or of too large a form."""
+    if machine_faults.lacked_memory(failure):
+        return True
+    is_rival = not ALGORITHMS[trial.algorithm.kind].is_all_reduce
+    return is_rival and not machine_faults.find_fault(failure)
+
+
 def _read(
     trial: Trial, folder: TrialFolder, purpose: Purpose, failure: str | None
 ) -> Run:
-    """Return a run or its failure; a fault of the machine raises `FailedRunError`."""
+    """Return a run or its failure; raise `FailedRunError` if the plan must stop."""
     if failure is None:
         try:
             return read_run(trial, folder, purpose)
@@ -309,9 +338,9 @@ def _read(
             move_aside(folder, has_ended)
             raise FailedRunError(str(error)) from None
     lacked_memory = machine_faults.lacked_memory(failure)
-    is_passing = machine_faults.find_fault(failure) and not lacked_memory
+    may_go_on = _may_leave_out(trial, failure)
     failure = f"the run in {purpose}/{folder.name} failed: {failure}"
-    if is_passing or not folder.has_failed:  # not even its error could be written
+    if not (may_go_on and folder.has_failed):  # a full disk may lack even the error
         raise FailedRunError(failure)
     return Run(failure=failure, lacked_memory=lacked_memory)
 

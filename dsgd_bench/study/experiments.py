@@ -157,12 +157,12 @@ def _writes_momentum(study: Study) -> bool:
 def _list_references(study: Study, target_steps: int) -> list[Reference]:
     """Return the references of one problem."""
     baselines = [x for x in study.trials if ALGORITHMS[x.algorithm.kind].is_all_reduce]
-    # The smallest size has the fewest samples of a written budget, and the lowest of
-    # several written rates is the most stable one.
-    examples = sorted(
-        baselines or study.trials,
-        key=lambda x: (x.mpi_ranks, x.step_rank_batches, x.optimizer.lr, trial_id(x)),
-    )
+    kinds = {trial.optimizer.kind for trial in baselines}
+    # The rate of one optimizer says nothing about that of another.
+    others = [x for x in study.trials if x.optimizer.kind not in kinds]
+    if baselines:
+        others = [trial for trial in others if trial.origins["rate"] != "written"]
+    examples = sorted(baselines + others, key=_rank_example)
     references = []
     for example, *_ in group_by(examples, lambda x: identify_optimizer(x.optimizer)):
         trial = _build_reference(example, study, target_steps)
@@ -176,6 +176,19 @@ def _list_references(study: Study, target_steps: int) -> list[Reference]:
             reference = reference._replace(guess_loss=_guess_loss(trial), task=task)
         references.append(reference)
     return references
+
+
+def _rank_example(trial: Trial) -> tuple[int, int, float, list[float], str]:
+    """Return a key that is least for the trial from which a pilot starts.
+
+    The smallest size has the fewest samples of a written budget, the lowest written
+    rate is the most stable one, and the hardest written target limits the budgets.
+    """
+    ease = []
+    for name, value in trial.measure.targets.items():
+        ease.append(value if name.endswith("loss") else -value)
+    size = trial.mpi_ranks, trial.step_rank_batches
+    return *size, trial.optimizer.lr, ease, trial_id(trial)
 
 
 def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:

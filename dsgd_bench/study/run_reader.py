@@ -15,6 +15,8 @@ from dsgd_bench.trace import open_trace
 
 def read_run(trial: Trial, folder: TrialFolder, purpose: Purpose) -> Run:
     """Return the run in a folder, or raise a `TraceError` if it is unreadable."""
+    if folder.omitted.exists() and not folder.ready.exists():  # by a benchmark
+        return Run()
     if purpose is Purpose.PROBES:
         return Run(timing=read_probe(folder).timing)
     trace, metrics = (

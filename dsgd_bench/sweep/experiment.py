@@ -98,14 +98,14 @@ class Experiment:
 
     def find_reference(self, trial: Trial) -> int | None:
         """Return the index of the reference of a trial's problem and optimizer."""
-        found, optimizer = None, identify_optimizer(trial.optimizer)
+        likeness, optimizer = {}, identify_optimizer(trial.optimizer)
         for index, (reference, *_) in enumerate(self.references):
-            is_alike = identify_optimizer(reference.optimizer) == optimizer
-            if reference.cell.problem == trial.cell.problem and (
-                is_alike or found is None
-            ):
-                found = index
-        return found
+            if reference.cell.problem == trial.cell.problem:
+                likeness[index] = (
+                    identify_optimizer(reference.optimizer) == optimizer,
+                    reference.optimizer.kind == trial.optimizer.kind,
+                )
+        return max(likeness, key=likeness.__getitem__, default=None)
 
 
 def identify_optimizer(optimizer: OptimizerSpec) -> str:

@@ -303,8 +303,9 @@ class _Pilot:
         for run in runs:
             if run.failure:
                 raise FailedRunError(run.failure)
-        if self._has_written_budget and not self._cost:
-            self._fit_to_budget(max(run.trained_samples for run in runs))
+        whole = [run for run in runs if run.curve[-1][1] < math.inf]
+        if self._has_written_budget and whole:  # a diverged run ends early
+            self._fit_to_budget(max(run.trained_samples for run in whole))
         self._cost += sum(run.trained_samples for run in runs)
         return runs
 
@@ -346,8 +347,11 @@ def _are_same(runs: Sequence[Run]) -> bool:
         return False
     tolerance = SAME_CURVE * (first.curve[0][1] - first.curve[-1][1])
     # Measured runs are evaluated at different steps, but all end with the same one.
-    if any(abs(run.curve[-1][1] - first.curve[-1][1]) > tolerance for run in runs):
+    gap = max(abs(run.curve[-1][1] - first.curve[-1][1]) for run in runs)
+    if gap > tolerance:
         return False
+    if gap == 0 and all(run.curve[-2][1] != run.curve[-1][1] for run in runs):
+        return True  # they end alike, although none has reached a floor
     areas = []
     for run in runs:
         points, losses = zip(*run.curve, strict=True)

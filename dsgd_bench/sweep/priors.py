@@ -57,7 +57,12 @@ def apply_calibration(
         origins["rate"] = "pilot"
     elif origins["rate"] != "written":
         optimizer = structs.replace(
-            optimizer, lr=reference.optimizer.lr, reference_batch=0, scaling="linear"
+            optimizer,
+            lr=reference.optimizer.lr,
+            momentum=reference.optimizer.momentum,
+            nesterov=reference.optimizer.nesterov,
+            reference_batch=0,
+            scaling="linear",
         )
     if origins["budget"] != "written" and experiment.keeps_schedule:
         budget = reference.budget  # a schedule may take its length from the budget

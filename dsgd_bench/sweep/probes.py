@@ -237,5 +237,7 @@ def _is_required(trial: Trial, experiment: Experiment) -> bool:
     has_known_steps &= not trial.failures.is_active
     has_known_samples = trial.problem.shards == ShardsSpec()
     has_known_samples &= not searches.is_added(trial)
+    if not ALGORITHMS[trial.algorithm.kind].is_all_reduce:  # its forms train alike
+        has_known_samples &= trial.origins.get("rate") != "written"
     is_named = not names.isdisjoint(experiment.always)
     return is_named or not (has_known_steps and has_known_samples)

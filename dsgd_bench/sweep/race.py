@@ -207,9 +207,12 @@ class Race:
         if form.has_open_rate:
             arms = [Arm(form, x) for x in (level - 1, level + 1) if abs(x) <= MAX_LEVEL]
         others = []
+        # A leader that cannot reach the target has refuted its prediction.
+        has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
         for other in list_best_of_families(side.forms):
             is_close = other.seconds <= CLOSE_FACTOR * form.seconds < math.inf
-            if other.family != form.family and (is_close or other.is_required):
+            may_win = is_close or has_lost or other.is_required
+            if other.family != form.family and may_win:
                 others.append(other)
         family = [other for other in side.forms if other.family == form.family]
         family.sort(key=lambda other: other.accumulation)
@@ -308,7 +311,7 @@ class Race:
     def record(self, arm: Arm, number: int, trial: Trial, run: Run) -> None:
         """Add a finished run, in place of an earlier one on the same seed."""
         form, has_own_budget = arm.form, trial.origins.get("budget") == "race"
-        is_miss = not 0 < run.seconds < math.inf
+        is_miss = not (0 < run.seconds < math.inf and run.samples > 0)
         samples = run.trained_samples
         if has_own_budget or is_miss:  # a diverged run may end early
             samples = _count_allowed_samples(trial, run)

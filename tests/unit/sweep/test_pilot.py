@@ -243,3 +243,17 @@ def test_swept_problems_have_their_own_targets():
         reference = calibration.reference
         targets[reference.problem.batch] = reference.measure.target_loss
     assert targets[8] < targets[4] < 1
+
+
+def test_early_divergences_do_not_shorten_the_share_of_a_written_budget():
+    calibration = calibrate(Model(rates={"allreduce": 2**-13}), BUDGET)
+    assert calibration.training == pytest.approx(500)
+
+
+def test_equal_final_losses_show_a_rate_without_effect_on_any_evaluation_points():
+    def alter(_, trial, run):
+        return run._replace(curve=run.curve[:: 15 if trial.optimizer.lr > 0.02 else 1])
+
+    model = Model(alter=alter)
+    model.count_halving_samples = lambda _: TRAINING / 8
+    assert not calibrate(model).has_rate_effect

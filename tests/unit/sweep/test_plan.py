@@ -174,3 +174,22 @@ def test_an_added_algorithm_is_tuned_once_on_other_seeds():
 
 def test_an_added_algorithm_keeps_a_written_rate():
     assert plan.has_one_batch(read_sweep(ADDED | {"optimizer.lr": 0.1}, DIGITS))
+
+
+@pytest.mark.parametrize("easy", [2.0, 2.1, 2.2])
+def test_the_budgets_suffice_for_the_hardest_of_several_targets(easy):
+    model = Model()
+    answer = model.answer({"measure.target.loss": [easy, 0.001]})
+    leaders = list_leaders(answer, "allreduce")
+    assert {trial.measure.target_loss for trial in leaders} == {easy, 0.001}
+    assert all(model.train(trial).samples <= trial.budget.samples for trial in leaders)
+
+
+def test_a_rival_with_its_own_optimizer_has_its_own_pilot():
+    base = {key: value for key, value in SWEEP.items() if key != "axes.algorithms"}
+    rows = [{"kind": "allreduce"}, {"kind": "sgp", "optimizer": {"kind": "adamw"}}]
+    model = Model()
+    leader, *_ = list_leaders(model.answer({"algorithm": rows}, base), "sgp")
+    kinds = {trial.optimizer.kind for trial in model.list_trials(Purpose.PILOT)}
+    assert kinds == {"sgd", "adamw"}
+    assert not leader.optimizer.nesterov

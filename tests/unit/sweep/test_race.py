@@ -334,3 +334,30 @@ def test_without_a_pilot_the_first_run_is_the_unit_of_the_cost():
     )
     assert not model.list_trials(Purpose.PILOT)
     assert len(list_leaders(model.batches[-1], "sgp")) > 4
+
+
+def test_a_rate_without_effect_comes_with_the_momentum_of_the_pilot():
+    model = Model()
+    model.count_halving_samples = lambda _: TRAINING / 2
+    trials = [*model.answer().trials, *model.list_trials(Purpose.PILOT)]
+    assert {(x.optimizer.momentum, x.optimizer.nesterov) for x in trials} == {
+        (0.88, True)
+    }
+
+
+def test_no_rival_is_skipped_at_a_written_rate():
+    model = Model(transfers={"sgp": 0.004}, costs={"sgp": 0.25})
+    assert list_leaders(model.answer(TWO_RIVALS | {"optimizer.lr": 0.0625}), "sgp")
+
+
+def test_a_rival_with_slow_steps_races_if_the_leader_cannot_reach_the_target():
+    model = Model(transfers={"sgp": 0.004}, costs={"adpsgd": 50})
+    assert len(list_leaders(model.answer(TWO_RIVALS), "sgp")) == 4
+
+
+def test_a_model_that_meets_the_target_untrained_has_no_crossing():
+    def meet_at_once(run):
+        return run._replace(seconds=0.001, samples=0.0)
+
+    model = Model(alter=alter_race("sgp", meet_at_once, lambda x: x.seed == 1))
+    assert list_leaders(model.answer(), "sgp")
