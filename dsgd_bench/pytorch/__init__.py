@@ -11,8 +11,8 @@ use.
 The package depends on the following private members and patches. Check them when
 PyTorch or a framework changes, and add no more.
 
-- ``internals.py`` uses private members of PyTorch's objects, and temporarily wraps a
-  helper of ``torch.nn.utils.clip_grad``.
+- ``internals.py`` uses private members of PyTorch's objects, and wraps a helper of
+  ``torch.nn.utils.clip_grad`` during a block whose algorithm averages gradients.
 - ``balancing/`` reads the caller's frames and bytecode, and finds schedulers through
   ``gc.get_objects()``. It uses ``_schedulers``, ``_BatchNorm`` and a Hugging Face data
   set's ``_indices``.

@@ -3,7 +3,6 @@
 They have no public equivalent, so check this module against each new PyTorch release.
 """
 
-import inspect
 import sys
 import weakref
 from collections import OrderedDict
@@ -62,30 +61,38 @@ class Clipping(NamedTuple):
     norm: Any
 
 
+_group_tensors = clip_grad._group_tensors_by_device_and_dtype
+_clipping_observers: list[Callable[[Clipping], None]] = []
+
+
 @contextmanager
 def observing_clipping(observe: Callable[[Clipping], None]) -> Iterator[None]:
-    """Call `observe` before PyTorch clips, however its functions were imported."""
-    group = clip_grad._group_tensors_by_device_and_dtype
+    """Call `observe` before PyTorch clips, however its functions were imported.
 
-    def observed(tensors: Any, *args: Any, **kwargs: Any) -> Any:
-        if not torch.compiler.is_compiling():
-            frame: Any = inspect.currentframe()
-            while frame.f_code is observed.__code__:  # once for each nested block
-                frame = frame.f_back
-            caller = frame.f_locals
+    This wraps a helper of PyTorch's until the last such context ends. The gradients
+    alone cannot show a clipping: ``clip_grad_norm_`` multiplies them by one number, as
+    does a script that divides them by its own count of samples.
+    """
+    _clipping_observers.append(observe)
+    clip_grad._group_tensors_by_device_and_dtype = _observe_and_group
+    try:
+        yield
+    finally:
+        _clipping_observers.remove(observe)
+        if not _clipping_observers:
+            clip_grad._group_tensors_by_device_and_dtype = _group_tensors
+
+
+def _observe_and_group(tensors: Any, *args: Any, **kwargs: Any) -> Any:
+    if not torch.compiler.is_compiling():
+        caller = sys._getframe(1).f_locals
+        for observe in _clipping_observers:
             if "clip_value" in caller:
                 observe(Clipping(tensors[0], caller["clip_value"], None))
             elif "max_norm" in caller:  # PyTorch 2.5 has no norm yet
                 norm = caller.get("total_norm", sys.float_info.max)
                 observe(Clipping(tensors[0], caller["max_norm"], norm))
-        return group(tensors, *args, **kwargs)
-
-    clip_grad._group_tensors_by_device_and_dtype = observed
-    try:
-        yield
-    finally:
-        if clip_grad._group_tensors_by_device_and_dtype is observed:
-            clip_grad._group_tensors_by_device_and_dtype = group
+    return _group_tensors(tensors, *args, **kwargs)
 
 
 def fills_loader_queue(frame: FrameType) -> bool:

@@ -25,6 +25,7 @@ CHECKS = (
     "a_summed_loss_is_reported",
     "clipping_before_the_average_is_reported",
     "clipping_in_a_step_hook_acts_on_the_average",
+    "overlapping_blocks_leave_clipping_unobserved",
 )
 FAILURES = {
     "lone-evaluation": "rank 0 entered averaged(), but rank 1 called average_metric()",

@@ -375,6 +375,16 @@ def clipping_in_a_step_hook_acts_on_the_average():
     )
 
 
+def overlapping_blocks_leave_clipping_unobserved():
+    original = torch.nn.utils.clip_grad._group_tensors_by_device_and_dtype
+    optimizers = [create("allreduce")[1] for _ in range(2)]
+    for optimizer in optimizers:
+        optimizer.start()
+    for optimizer in optimizers:
+        optimizer.finish()
+    assert torch.nn.utils.clip_grad._group_tensors_by_device_and_dtype is original
+
+
 def clip_on_one_rank_in_a_later_step(clip):
     model, optimizer = create("allreduce")
     with optimizer:
