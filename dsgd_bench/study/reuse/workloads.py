@@ -47,7 +47,11 @@ MAX_FOLDERS, MAX_FOLDER_FILES = 16, 1000
 MAX_STUDY_SEED = 2**62
 """Larger seeds are those of searches."""
 
-SYSTEM_FOLDERS = ("/proc/", "/sys/", "/dev/", "/etc/", "/run/", "/usr/", "/lib")
+SYSTEM_FOLDERS = (
+    "/proc/", "/sys/", "/dev/", "/etc/", "/run/", "/lib/", "/lib64/", "/usr/bin/",
+    "/usr/include/", "/usr/lib/", "/usr/lib64/", "/usr/local/", "/usr/share/",
+)  # fmt: skip
+"""Folders without the user's files; some sites keep those in ``/usr/workspace``."""
 
 _records: dict[Hashable, dict[int, WorkloadRecord]] = {}
 """This command's descriptions of each problem, by seed."""

@@ -17,7 +17,7 @@ from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import plan
-from dsgd_bench.study.reuse import review, rule
+from dsgd_bench.study.reuse import review, rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.trace import revision
 from tests.support.runs import synthetic
@@ -137,6 +137,14 @@ def test_a_problem_that_differs_between_builds_is_refused():
     with pytest.raises(ConfigError, match="between two builds"):
         simulate()
     assert not Path("results/study/_superseded").exists()
+
+
+def test_data_beside_the_system_folders_are_the_users(monkeypatch):
+    (trial,) = db.read_study(STUDY | {"problem": {"kind": "quadratic"}}).trials
+    own = {Path("/usr/workspace/ada/y.txt"), Path("/library/y.txt")}
+    system = {Path("/usr/share/zoneinfo/UTC"), Path("/lib/libm.so")}
+    monkeypatch.setattr(Path, "is_file", lambda _: True)
+    assert set(workloads._select_own(own | system, trial, Path("/project"))) == own
 
 
 @pytest.fixture
