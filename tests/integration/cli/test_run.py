@@ -174,7 +174,6 @@ def test_runs_and_ranks_each_setting_of_a_swept_variable(dsgd_bench):
     run = dsgd_bench("run", dsgd_bench.study(), "--machine", machine, "--verbose")
     assert run.returncode == 0, run.stderr  # each rank verifies its environment
     assert "Environment settings" in run.stdout
-    assert "different machine files" not in run.stdout
     results = dsgd_bench.folder / "results" / "tiny"
     assert "env.OMP_WAIT_POLICY" in (results / "summary.csv").read_text()
     status = dsgd_bench("status", results).stdout

@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.arrays import cuda_environment
-from dsgd_bench.cli import command_pilot, dispatch
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config.standard import benchmark
 from dsgd_bench.study import plan, requested_gpus
+from dsgd_bench.sweep import plan as sweep_plan
 from tests.support.processes.fake_slurm import install_fake_slurm
 
 WORKLOAD = """
@@ -26,7 +27,7 @@ NEEDS_CUPY = "CuPy: pip install"
 
 
 class AcceptedError(BaseException):
-    """The command has reached its pilot, or the check of its trials."""
+    """The command has reached its plan, or the check of its trials."""
 
 
 @pytest.mark.parametrize(
@@ -61,7 +62,7 @@ def test_idle_gpus_are_refused(line, has_cupy, remedy, tmp_path, monkeypatch, ca
     monkeypatch.setattr(benchmark, "_detect_device", lambda: "cpu")
     monkeypatch.setattr(requested_gpus, "torch_supports_gpus", lambda: True)
     monkeypatch.setattr(requested_gpus, "format_install_command", lambda: "pip install")
-    monkeypatch.setattr(command_pilot, "calibrate", accept)
+    monkeypatch.setattr(sweep_plan, "sweep", accept)
     monkeypatch.setattr(plan, "check", accept)
     if remedy is None:
         with pytest.raises(AcceptedError):

@@ -53,7 +53,7 @@ def test_only_accepted_sizes_are_evaluated_or_balanced(rule, tmp_path):
     (evaluation,) = problem.evaluate([np.zeros(3, np.float32)])
     assert evaluation.loss == evaluation.validation_loss == pytest.approx(3.0**2)
 
-    study = prepare_study(study, Site(Machine(), "network"), lambda x, _: x)
+    study = prepare_study(study, Site(Machine(), "network"))
     kinds = {trial.algorithm.kind for trial in study.trials}
     assert ("allreduce-balanced" in kinds) == (rule == "any")
 

@@ -126,7 +126,7 @@ def test_archive_and_mlperf_log_have_the_time_under_roll_back(tmp_path):
     results = simulate(tmp_path, ROLLBACK)
     (run,) = study_of(results).rows
     archive.add_runs(tmp_path / "runs.db", run_set.read_runs(tmp_path / "study"))
-    (stored,) = archive.read_archive(tmp_path / "runs.db", ()).rows
+    (stored,) = archive.read_archive(tmp_path / "runs.db", ()).runs
     assert stored.target.seconds == run.target.seconds
     assert (stored.trial.label, stored.trial.slowdown) == (
         "allreduce, rollback",

@@ -49,7 +49,7 @@ def test_released_plugin_bundle_passes_without_running_the_plugin(tmp_path):
 
 
 def test_released_bundle_passes_with_added_and_reworded_columns(monkeypatch):
-    point, results = records._config_record, tables.results_table
+    point, results = records._metric_fields, tables.results_table
 
     def reworded(lines):
         table = results(lines)
@@ -68,7 +68,7 @@ def test_released_bundle_passes_with_added_and_reworded_columns(monkeypatch):
     monkeypatch.setattr(tables, "notes", lambda *_: ["A new note with 3 numbers."])
     monkeypatch.setattr(
         records,
-        "_config_record",
+        "_metric_fields",
         lambda *each: point(*each) | {records.FieldHeading("new"): 1},
     )
     checked = bundle.check_bundle(RELEASED)

@@ -20,9 +20,7 @@ def test_warns_if_the_replay_does_not_reproduce_the_run(results, factor, warned)
     assert any("unreliable" in line for line in lines) == warned
 
 
-def test_json_keeps_the_released_scenario_name(results, tmp_path):
+def test_json_has_the_time_of_each_scenario(results, tmp_path):
     tables.write_json(tmp_path / "replay.json", results)
     what_if = json.loads((tmp_path / "replay.json").read_text())["what_if"]
-    assert what_if == dict.fromkeys(
-        ["no slowdown", "nobody slow"], results.replayed / 2
-    )
+    assert what_if == {"no slowdown": results.replayed / 2}
