@@ -187,22 +187,38 @@ def _filter_earlier_runs(
 ) -> None:
     """Remove secrets, and unrequested source code, from the runs of an earlier schema.
 
-    Their names stay, because selectors need them and the traces may be gone.
+    The traces may be gone, so the unfiltered archive is kept as ``NAME.private``. The
+    runs' names stay, because selectors need them.
     """
-    named = PublishingPolicy(names=True)
+    named, changed = PublishingPolicy(names=True), []
     connection.execute("PRAGMA secure_delete = ON")  # else free pages keep the text
     query = "SELECT rowid, machine, trial, omitted FROM run"
     update = "UPDATE run SET machine = ?, trial = ?, omitted = ? WHERE rowid = ?"
     for row, *texts in connection.execute(query).fetchall():
         try:
             machine = named.machine_settings(_decode_string_map(texts[0]))
-            trial, omitted = map(json.loads, texts[1:])
+            stored = [json.loads(text) for text in texts]
+            _, trial, omitted = stored
             if not policy.source:
                 trial = named.trial(trial)
-                omitted = [(named.trial(other), reason) for other, reason in omitted]
+                omitted = [[named.trial(other), reason] for other, reason in omitted]
         except (ValueError, TypeError, AttributeError, RecursionError):
             raise TraceError(f"{path} {DAMAGED}") from None
-        connection.execute(update, (*map(json.dumps, (machine, trial, omitted)), row))
+        if [machine, trial, omitted] != stored:
+            changed.append((*map(json.dumps, (machine, trial, omitted)), row))
+    if changed:
+        _keep_private_copy(path)
+        connection.executemany(update, changed)
+
+
+def _keep_private_copy(path: Path) -> None:
+    """Copy the committed state of an archive to a new, private file."""
+    copy = Path(f"{path}.private")
+    while copy.exists():
+        copy = Path(f"{copy}.private")
+    copy.touch(0o600)
+    with _open_for_reading(path) as source, _open_database(copy, "rw") as target:
+        source.backup(target)
 
 
 def _added_since(schema: int) -> dict[str, str]:

@@ -251,6 +251,9 @@ def test_secrets_stored_by_an_earlier_version_are_removed(released, new_runs):
     earlier = archive.read_archive(released).runs
     added = archive.add_runs(released, new_runs)
     assert b"KEY=dummy" not in released.read_bytes()
+    private = released.with_name(f"{released.name}.private")
+    assert b"KEY=dummy" in private.read_bytes()
+    assert len(archive.read_archive(private).runs) == len(earlier)
     runs = archive.read_archive(released).runs
     assert len(runs) == len(earlier) + added
     assert all(run.trial in [x.trial for x in runs] for run in earlier)
