@@ -49,8 +49,9 @@ from dsgd_bench.trace.trials import TrialLocator
 
 Result = TypeVar("Result")
 
-Record = Callable[[Study], AbstractContextManager[object]]
-"""A function that records a study as the folder's command, while its trials run."""
+Record = Callable[..., AbstractContextManager[object]]
+"""A function that records a study as the folder's command, while its trials run.
+With ``is_round``, the study extends the command, which keeps its place among others."""
 
 RETRY_SECONDS = 1.0
 """The pause before another try at a run that has failed, or that is locked."""
@@ -80,7 +81,7 @@ class Place:
     results: Path
     machine: Machine
     execute: Execute
-    record: Record = lambda _: nullcontext()
+    record: Record = lambda _, **__: nullcontext()
     is_in_job: bool = False
     reruns_disturbed: bool = False
     max_ranks: float = math.inf
@@ -224,7 +225,7 @@ class Driver:
         omitted = [each.trial for each in batch.omitted]
         self.answer = structs.replace(self._study, trials=(*batch.trials, *omitted))
         due = []
-        with self._place.record(self.answer):
+        with self._place.record(self.answer, is_round=bool(self._answered)):
             for each in batch.omitted:
                 self._store_omission(each)
             for trial in batch.trials:

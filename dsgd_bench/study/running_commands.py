@@ -24,12 +24,15 @@ def recorded(
     is_part: bool = False,
     line: str = "",
     is_call: bool = False,
+    is_round: bool = False,
 ) -> Iterator[None]:
     """Call `pending.record` for a study that runs in the block, and list its trials.
 
     The list has a lease, so that it ends with a command that is killed.
     """
-    pending.record(study, results, is_part=is_part, line=line, is_call=is_call)
+    pending.record(
+        study, results, is_part=is_part, line=line, is_call=is_call, is_round=is_round
+    )
     folder = results / study.name
     own = folder / RUNNING / uuid.uuid4().hex
     with pending.pruned(folder), ExitStack() as stack:

@@ -42,20 +42,23 @@ def record(
     is_part: bool = False,
     line: str = "",
     is_call: bool = False,
+    is_round: bool = False,
 ) -> None:
     """Record a study as the latest command, and list its trials that have not started.
 
     They replace the earlier list, unless the study `is_part` of a larger one. Which
-    other trials stay missing follows from the `command_record`, which describes `line`
-    and `is_call`.
+    other trials stay missing follows from the `command_record`, which describes the
+    remaining arguments.
 
     Raises
     ------
     TraceError
         If the record of commands is damaged.
     """
-    record_command(study, results, is_subset=False, line=line, is_call=is_call)
-    extends = is_part or command_record.adds_repeats(study)
+    record_command(
+        study, results, is_subset=False, line=line, is_call=is_call, is_round=is_round
+    )
+    extends = is_part or is_round or command_record.adds_repeats(study)
     update_list(results / study.name, study.trials, extends=extends)
 
 
@@ -137,6 +140,7 @@ def record_command(
     is_subset: bool,
     line: str = "",
     is_call: bool = False,
+    is_round: bool = False,
 ) -> None:
     """Add a study to its folder's `command_record`, unless it is a benchmark."""
     folder = results / study.name
@@ -147,7 +151,12 @@ def record_command(
         return  # a trace that is run again in its own folder changes no setting
     with suppress(OSError), lock_records(folder):
         command_record.add(
-            study, folder, is_subset=is_subset, line=line, is_call=is_call
+            study,
+            folder,
+            is_subset=is_subset,
+            line=line,
+            is_call=is_call,
+            is_round=is_round,
         )
 
 

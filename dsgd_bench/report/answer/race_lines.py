@@ -78,7 +78,7 @@ def describe_plain_gain(result: Result) -> str:
 
 def describe_misses(result: Result) -> str:
     """Return the leaders' misses, and how the speedup counts them."""
-    clauses = []
+    clauses: list[str] = []
     for row in result.rival, result.baseline:
         if row and row.group.misses:
             verb = "diverged" if row.group.statuses["diverged"] else "missed the target"
@@ -97,7 +97,7 @@ def describe_misses(result: Result) -> str:
 
 def describe_crashed(columns: Sequence[Column]) -> str:
     """Return the rivals that are left out because they never finished a run."""
-    crashed = set()
+    crashed: set[str] = set()
     for column in columns:
         crashed.update(
             x.name for x in column.omitted if x.reason.cause == FAILURE_CAUSE

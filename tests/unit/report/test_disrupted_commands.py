@@ -202,6 +202,7 @@ def test_an_overtaken_command_prints_its_own_answer(options, capsys):
     first.overlap(later, *options)
     printed = capsys.readouterr().out
     assert printed.count(study_outcome.OVERTAKEN_NOTE) == 1
+    assert any(entry["is_round"] for entry in read_entries()) == bool(options)
     (summary,) = json.loads((FOLDER / "summary.json").read_text())["studies"]
     assert first.ids <= set(summary["left_out"])
     assert later.ids.isdisjoint(summary["left_out"])
