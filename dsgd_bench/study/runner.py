@@ -161,7 +161,8 @@ def _run_trials(
     jobs = build_jobs(study, machine)
     if isinstance(execute, RankLauncher):
         shared_memory.remove_leftovers()  # segments left by a run that was killed
-        stale_segments.remove(machine)
+        if not execute.has_ranks:  # their step holds the CPUs that another would need
+            stale_segments.remove(machine)
         jobs = requirements.order_to_fail_early(series.order_in_series(jobs))
         requirements.warn_of_outdated_packages()
         execute = partial(

@@ -37,6 +37,11 @@ class RankLauncher:
         self._launch = ExitStack()
         self._waiting: _WaitingRanks | None = None
 
+    @property
+    def has_ranks(self) -> bool:
+        """Whether ranks are waiting for a trial."""
+        return self._waiting is not None
+
     def __enter__(self) -> Self:
         return self
 

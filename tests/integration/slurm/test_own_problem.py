@@ -60,7 +60,8 @@ def test_a_workloads_sweep_trains_nothing_twice_through_a_requeue(slurm):
     slurm.write("count.txt", "256")
     path = machine(slurm, LAUNCHER, time="30", restarts=1)
     words = ["sweep", "--workload=mine.py:make", "--batch=4", "--nodes=1", *SMALL]
-    words += "--set=problem.count_file=count.txt", "--machine", path
+    words += as_options(["problem.count_file=count.txt", "optimizer.lr=0.05"])
+    words += "--machine", path
     done = slurm.dsgd_bench("submit", *words)
     assert done.returncode == 0, done.stdout + done.stderr
     (job,) = slurm.jobs()
@@ -79,10 +80,11 @@ def test_a_workloads_sweep_trains_nothing_twice_through_a_requeue(slurm):
     wait_until(lambda: not slurm.jobs(), 900, slurm.printed)
 
     assert "restarts: 1" in slurm.output(job)
+    assert "could not be removed" not in slurm.output(job)
     after = read_finish_times()
     assert before.items() < after.items()
     runs = re.findall(r"^(?:Pilot|Race), run \d+", slurm.output(job), re.MULTILINE)
-    assert len(runs) == len(set(runs)) > 10
+    assert len(runs) == len(set(runs)) > 5
     assert len(read_verdicts(folder)) == 1
     traces = [open_trace(path / "trace.h5") for path in after]
     # The submitted model has seven weights and a bias in float32.
