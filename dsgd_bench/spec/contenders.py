@@ -1,6 +1,5 @@
-"""The records that ``forms.contenders`` adds to a trial: its prediction and search."""
+"""The predictions and searches in the stored contenders of the release 0.13.0."""
 
-import statistics
 from typing import Literal
 
 from msgspec import Struct
@@ -9,14 +8,6 @@ from dsgd_bench.spec.ranges import NonNegativeFloat, PositiveFloat
 
 Role = Literal["", "candidate", "required"]
 """A ``candidate`` trains only if it could win, and a ``required`` form always does."""
-
-SEARCH_SEEDS = tuple(2**62 + 10**6 + 100 + index for index in range(3))
-"""The seeds of the contenders' searches. Those of studies and pilots are lower, so a
-rate that was lucky in the pilot gets no second chance.
-"""
-
-MISS_FACTOR = 1.3
-"""A run that misses the target counts as this multiple of its budget."""
 
 
 class Prediction(Struct, frozen=True, forbid_unknown_fields=True):
@@ -58,18 +49,3 @@ class RateSearch(Struct, frozen=True, forbid_unknown_fields=True):
     epochs: tuple[PositiveFloat | None, ...] = ()
     budget: NonNegativeFloat = 0.0
     failure: str = ""
-
-    @property
-    def has_reached_target(self) -> bool:
-        """Whether any seed did at the chosen rate."""
-        return any(self.epochs)
-
-    @property
-    def charged_epochs(self) -> list[float]:
-        """The `epochs`, with `MISS_FACTOR` times the budget for a miss."""
-        return [epochs or MISS_FACTOR * self.budget for epochs in self.epochs]
-
-    @property
-    def mean_epochs(self) -> float | None:
-        """The geometric mean of the `charged_epochs`; None without a result."""
-        return statistics.geometric_mean(self.charged_epochs) if self.epochs else None

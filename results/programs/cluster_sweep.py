@@ -13,10 +13,8 @@ import math
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
-from itertools import product
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import cast
 
 import numpy as np
 from msgspec import structs
@@ -25,13 +23,16 @@ from sweep_results import Record, write_records
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.trace_metrics import target_metrics
+from dsgd_bench.cli import dispatch
+from dsgd_bench.cli.commands.simulate import _read_study
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.config import naming
-from dsgd_bench.config.cells import form_choice, open_forms
-from dsgd_bench.config.cells.open_forms import build_probe
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.spec.trial import FormChoice, Trial
+from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import simulation
+from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.sweep.forms import identify_family
+from dsgd_bench.sweep.probes import build_probe
 from dsgd_bench.trace import merging, open_trace, time_to_target
 from dsgd_bench.trace.reader import Trace
 from dsgd_bench.trace.trials import PROBES, TrialLocator
@@ -53,10 +54,15 @@ on two nodes of the emulated Slurm."""
 MARGIN = 1.1
 
 
+def list_words(network: str) -> list[str]:
+    """Return the arguments of the user's command."""
+    return ["simulate", "sweep", *OPTIONS, f"--set=network.preset={network}"]
+
+
 def simulate(network: str, results: Path) -> None:
     """Run the user's command."""
-    command = ["dsgd-bench", "simulate", "sweep", *OPTIONS, f"--results={results}"]
-    process = subprocess.run([*command, f"--set=network.preset={network}"], check=False)
+    command = ["dsgd-bench", *list_words(network), f"--results={results}"]
+    process = subprocess.run(command, check=False)
     if process.returncode != TARGET_MISSED:
         process.check_returncode()
 
@@ -64,7 +70,8 @@ def simulate(network: str, results: Path) -> None:
 def list_costs(network: str, results: Path) -> Iterator[Record]:
     """Yield the runs and the simulated seconds of each stage of each job."""
     lengths = defaultdict(list)
-    for path in results.rglob("trace.h5"):
+    # The answer has copies of the race's runs.
+    for path in {x.parent.name: x for x in results.rglob("trace.h5")}.values():
         trace = open_trace(path)
         stage = "confirmation" if trace.trial.repeat else "trials"
         key = trace.trial.planned_nodes, "probes" if PROBES in path.parts else stage
@@ -78,7 +85,6 @@ def train_until(trial: Trial, limit: float, folder: Path) -> float:
     """Return a form's time to target, or infinity if that is above `limit`."""
     trial = structs.replace(
         trial,
-        choice=None,
         budget=structs.replace(
             trial.budget, seconds=limit if limit < math.inf else None
         ),
@@ -98,33 +104,34 @@ def read_seconds(trace: Trace) -> float:
     return target_metrics(trace).seconds or math.inf
 
 
-def list_widths(trial: Trial, results: Path) -> tuple[str, ...]:
-    """Return the widths that can win; 16 bits cannot if they never shorten a step."""
-    choice = cast(FormChoice, trial.choice)
-    if ALGORITHMS[trial.algorithm.kind].loses_messages:  # they also lower staleness
-        return choice.widths
-    places, steps = TrialLocator(results / "sweep" / PROBES), []
-    for width in choice.widths:
-        probe = build_probe(trial, choice.accumulations[0], width)
-        steps.append(np.nanmean(open_trace(places.of(probe).trace)["duration"]))
-    return choice.widths[:1] if steps[0] == min(steps) else choice.widths
+def list_rivals(forms: Sequence[Trial], results: Path) -> Sequence[Trial]:
+    """Return a row's forms that can win; 16 bits cannot if they shorten no step."""
+    if ALGORITHMS[forms[0].algorithm.kind].loses_messages:  # they also lower staleness
+        return forms
+    places, steps = TrialLocator(results / "sweep" / PROBES), {}
+    for form in forms:
+        if form.compute.accumulation == 1:
+            trace = open_trace(places.of(build_probe(form)).trace)
+            steps[form.cell.is_wide] = np.nanmean(trace["duration"])
+    is_wide_best = steps.get(True) == min(steps.values())
+    return [form for form in forms if form.cell.is_wide or not is_wide_best]
 
 
 def compare_forms(network: str, results: Path) -> Iterator[Record]:
     """Yield each cell's chosen form, and any other that is faster by `MARGIN`."""
-    cells = defaultdict(list)
+    cells, candidates = defaultdict(list), defaultdict(list)
     for trace in map(open_trace, sorted(results.glob("sweep/*/trace.h5"))):
-        if trace.trial.choice and not trace.trial.repeat:
-            plain = structs.replace(trace.trial.with_open_form(), choice=None)
-            cells[form_choice.identify_row(plain)].append(trace)
-    for traces in cells.values():
+        if trace.trial.cell.role and not trace.trial.repeat:
+            cells[identify_family(trace.trial)].append(trace)
+    study = _read_study(dispatch.parser("simulate").parse_args(list_words(network)))
+    for form in read_experiment(study).candidates:
+        candidates[identify_family(form)].append(form)
+    for family, traces in cells.items():
         chosen = min(traces, key=read_seconds)
         trial, seconds = chosen.trial, read_seconds(chosen)
         trained = [trace.trial.algorithm for trace in traces]
         limit, faster = seconds / MARGIN, ""
-        choice = cast(FormChoice, trial.choice)
-        for count, width in product(choice.accumulations, list_widths(trial, results)):
-            form = trial.with_form(open_forms.find_option(trial, count, width), width)
+        for form in list_rivals(candidates[family], results):
             if form.algorithm in trained:
                 continue
             if (other := train_until(form, limit, results)) < limit:

@@ -14,13 +14,13 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
+from grid_search import compare
 from result_files import read_rows
 from stacked_times import queue_broadcasts, simplify
 
 from dsgd_bench.config.cells.protocols import FIRST_SEED
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.loader import read_study
-from dsgd_bench.study.stacked.grid_search import compare
 from dsgd_bench.study.stacked.runs import train
 
 FILE = "reference/sweep-formula.csv"

@@ -34,7 +34,6 @@ import finetune
 import formula_checks
 import large_messages
 import link_rates
-import own_problems
 import papers
 import planted_faults
 import reduced_sweep
@@ -65,7 +64,6 @@ TABLES = [
         finetune,
         formula_checks,
         large_messages,
-        own_problems,
         papers,
         planted_faults,
         reduced_sweep,

@@ -20,7 +20,9 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import files
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.spec import communication
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET, get_preset
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
@@ -29,15 +31,41 @@ from dsgd_bench.spec.trial import (
     MeasureSpec,
     ShardsSpec,
     SlowdownSpec,
+    Study,
     Trial,
 )
+from dsgd_bench.study import places
+from dsgd_bench.study.driver import Driver, Place
+from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.simulation import simulate_search_run
 from dsgd_bench.study.stacked.problem import RunSettings
 from dsgd_bench.study.stacked.runs import train
+from dsgd_bench.sweep import plan
+from dsgd_bench.sweep.stages import Batch, Purpose, Run, drive
 from dsgd_bench.trace import merging
 
 TIMED_STEPS, TIMED_GRADIENTS = 60, 1920
 """The steps of that short simulation; many ranks need fewer, down to a quarter."""
+
+
+def plan_trials(study: Study, results: Path) -> Sequence[Trial]:
+    """Simulate a study's pilot and probes, and return the trials that would train."""
+    trials: list[Trial] = []
+    with places.in_simulator(study, SilentDisplay(), processes=1) as execute:
+        driver = Driver(study, Place(results, Machine(), execute))
+
+        def obtain(batch: Batch) -> Sequence[Run] | None:
+            if batch.purpose is not Purpose.ANSWER:
+                return driver.obtain(batch)
+            for _, reason in batch.omitted:
+                if reason.cause == FAILURE_CAUSE:
+                    raise SystemExit(str(reason))
+            trials.extend(batch.trials)
+            return None
+
+        drive(plan.sweep(read_experiment(study)), obtain)
+    return trials
 
 
 class Simulations:

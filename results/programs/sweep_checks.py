@@ -23,7 +23,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 from result_files import DATA, Row, markdown, read_rows
-from stacked_times import Simulations, is_all_reduce
+from stacked_times import Simulations, is_all_reduce, plan_trials
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming, networks, read_study
@@ -35,8 +35,6 @@ from dsgd_bench.spec.trial import (
     Trial,
 )
 from dsgd_bench.study.message_fit import fit_to_model
-from dsgd_bench.study.pilot.calibration import calibrate
-from dsgd_bench.study.pilot.setup import PilotSetup
 from dsgd_bench.study.stacked.problem import RunSettings
 
 FILE = "reference/sweep-checks.csv"
@@ -53,11 +51,11 @@ VARIANTS = {
     "window 0.03": ["measure.average_window=0.03"],
     "window 0.25": ["measure.average_window=0.25"],
     "target 0.05": ["measure.target.loss=0.05"],
-    "Fashion-MNIST": ["problem.data=fashion-mnist"],
+    "Fashion-MNIST": ["problem.data=fashion-mnist", "forms.contenders=false"],
     "skewed shards, alpha 1": [],
     "skewed shards, alpha 0.1": [],
 }
-"""The overrides of each variant, which gets the settings that a user would get."""
+"""The overrides of each variant, which gets the shipped rates or those of a pilot."""
 
 SKEWED_BUDGET_FACTOR = 3
 """Skewed shards keep the sweep's target and rates, with longer budgets."""
@@ -108,8 +106,7 @@ def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
     """Yield the sweep's trials; of another variant, those that can decide a lead."""
     changes = ["study.ranks=8", "large_messages.throttled=true", *VARIANTS[variant]]
     study = fit_to_model(read_study("sweep", changes), DEFAULT_PRESET)
-    study = calibrate(study, PilotSetup(folder, announce=print))
-    for trial in networks.with_simulated_network(study).trials:
+    for trial in plan_trials(networks.with_simulated_network(study), folder):
         facts, condition = ALGORITHMS[trial.algorithm.kind], name_condition(trial)
         if facts.control or (facts.loses_messages and condition == LARGE):
             continue  # they get only a lower bound

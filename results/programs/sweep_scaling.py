@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 from msgspec.structs import replace
 from result_files import DATA, FIGURES, Row, markdown, read_rows
-from stacked_times import Simulations, queue_broadcasts
+from stacked_times import Simulations, plan_trials, queue_broadcasts
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench.algorithms import ALGORITHMS
@@ -27,11 +27,7 @@ from dsgd_bench.config.cells.protocols import FIRST_SEED
 from dsgd_bench.host import parallel
 from dsgd_bench.report.figures import drawing, output_file, style
 from dsgd_bench.spec import communication
-from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study.form_probes import choose_forms
-from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.study.simulation import simulate_study
 from dsgd_bench.study.stacked.problem import RunSettings
 
 FILE, PAPER_FILE = "reference/sweep-scaling.csv", "reference/sweep-sgp-layout.csv"
@@ -83,15 +79,8 @@ def list_trials(
         if trial.ranks_per_worker == group_size
         and (trial.algorithm.kind != "dasgd" or trial.ranks <= MAX_DASGD_WORKERS)
     )
-    study, failures = choose_forms(
-        replace(study, trials=trials),
-        Machine(),
-        folder / f"{gigabits}-{nodes}",
-        partial(simulate_study, display=SilentDisplay()),
-    )
-    if failures:
-        raise SystemExit("\n".join(failures.values()))
-    return (x for x in study.trials if not ALGORITHMS[x.algorithm.kind].control)
+    chosen = plan_trials(replace(study, trials=trials), folder / f"{gigabits}-{nodes}")
+    return (x for x in chosen if not ALGORITHMS[x.algorithm.kind].control)
 
 
 def count_median_epochs(trial: Trial, simulations: Simulations) -> float:

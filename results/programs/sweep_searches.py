@@ -22,6 +22,7 @@ from itertools import product
 from typing import NamedTuple
 
 import numpy as np
+from grid_search import compare, search_grid
 from msgspec import structs
 
 from dsgd_bench import problems
@@ -31,7 +32,6 @@ from dsgd_bench.config.study import read_study
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.io import files
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study.stacked.grid_search import compare, search_grid
 from dsgd_bench.study.stacked.runs import train
 
 SIZES = (8, 4, 2, 1, 16, 32, 64)

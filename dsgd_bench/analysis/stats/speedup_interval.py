@@ -23,12 +23,6 @@ class SpeedupInterval(NamedTuple):
         """The lower and the upper end."""
         return self.speedup / self.factor, self.speedup * self.factor
 
-    @property
-    def excludes_one(self) -> bool:
-        """Whether one side wins."""
-        low, high = self.bounds
-        return not low <= 1 <= high
-
 
 def estimate_speedup(ratios: Sequence[float]) -> SpeedupInterval:
     """Return Student's interval for one ratio per seed, widened for the tuning."""

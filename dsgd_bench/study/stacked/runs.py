@@ -32,12 +32,11 @@ SECONDS_PER_PARAMETER = 1e-8
 """CPU time that a further model of a stack adds to a step of one rank."""
 
 
-def train(  # noqa: PLR0913 (independent options)
+def train(
     trial: Trial,
     runs: Sequence[RunSettings],
     *,
     intervals: int = 1,
-    may_mix: bool = True,
     find_end: Callable[[Sequence[Curve]], float] = lambda _: math.inf,
     expected: float = math.inf,
     observe: Callable[[dict[int, Shard]], object] | None = None,
@@ -45,13 +44,13 @@ def train(  # noqa: PLR0913 (independent options)
     """Simulate a trial with the settings of each run, and return their curves.
 
     The trial needs a network, and a budget that is not in seconds. See `CurveRecorder`
-    for `intervals`, `find_end` and `expected`. Without `may_mix`, the runs of a stack
-    differ only in their seeds; an unknown algorithm must first pass `check_mixing`.
+    for `intervals`, `find_end` and `expected`. Runs may differ in their rates only if
+    the algorithm is linear in the gradient, and does not read the rate.
     `observe` receives the shards of each simulation.
     """
     inner = problems.make_for(trial)
     curves = [Curve() for _ in runs]
-    for group in _group_runs(trial, inner, runs, may_mix=may_mix):
+    for group in _group_runs(trial, inner, runs):
         simulated, stack = _build_stack(trial, inner, [runs[index] for index in group])
         recorder = CurveRecorder(
             simulated,
@@ -81,30 +80,14 @@ def can_stack(trial: Trial, problem: Problem) -> bool:
     )
 
 
-def check_mixing(trial: Trial, run: RunSettings) -> bool:
-    """Return whether a run ends at the same loss in a stack with other settings.
-
-    That fails if the algorithm reads the rate, or is not linear in the gradient.
-    """
-    if not can_stack(trial, problems.make_for(trial)):
-        return False
-    run = run._replace(seed=trial.seed)
-    others = run._replace(lr=run.lr / 2), run._replace(momentum=run.momentum / 2)
-    alone, mixed = train(trial, [run])[0], train(trial, [run, *others])[0]
-    is_close = math.isclose(alone.losses[-1], mixed.losses[-1], rel_tol=0.01)
-    return is_close and not alone.has_diverged
-
-
 def _group_runs(
-    trial: Trial, problem: Problem, runs: Sequence[RunSettings], *, may_mix: bool
+    trial: Trial, problem: Problem, runs: Sequence[RunSettings]
 ) -> list[list[int]]:
     """Return the indices of the runs of each simulation."""
     optimizer, kind = trial.optimizer, trial.algorithm.kind
     # Otherwise, scaling the gradient differs from scaling the rate.
-    mixes_rates = (
-        may_mix
-        and optimizer.kind == "sgd"
-        and not (optimizer.weight_decay or optimizer.schedule.warmup_lr)
+    mixes_rates = optimizer.kind == "sgd" and not (
+        optimizer.weight_decay or optimizer.schedule.warmup_lr
     )
     # An extrapolation reads the plain gradient, and momentum advances once per step.
     mixes_momenta = (

@@ -8,11 +8,11 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_study
-from dsgd_bench.spec.contenders import SEARCH_SEEDS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study.ranks.series import Assignment, identify_series, order_in_series
 from dsgd_bench.study.runner import build_jobs
+from dsgd_bench.sweep.pilot import SEEDS
 
 SWEEP = {
     "study": {"ranks": [1, 2, 3], "repeats": 2, "budget": {"steps": 1}},
@@ -64,7 +64,7 @@ def test_only_the_searches_of_one_workload_share_ranks(jobs):
         trial = change_trial(jobs[0], seed=seed, problem=problem).trial
         return identify_series(trial, Machine())
 
-    first, second, _ = SEARCH_SEEDS
+    first, second, *_ = SEEDS
     assert identify(first, "a") == identify(second, "a") != identify(first, "b")
     assert identify(first, "a") is not None
 

@@ -9,10 +9,10 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.study import simulation
 from dsgd_bench.study.stacked.curves import Curve
-from dsgd_bench.study.stacked.grid_search import MOMENTA, RATE_RATIO, search_grid
 from dsgd_bench.study.stacked.problem import RunSettings
-from dsgd_bench.study.stacked.runs import check_mixing, train
+from dsgd_bench.study.stacked.runs import train
 from dsgd_bench.trace import merging, time_to_target
+from tests.support.manual import import_script
 
 OTHERS = [RunSettings(1e6, 0.9, 5), RunSettings(0.01, 0.5, 6)]
 
@@ -64,31 +64,20 @@ def test_each_run_has_the_data_and_initial_model_of_its_seed(data):
     assert curve.losses[-1] == pytest.approx(expected, rel=1e-4)
 
 
-@pytest.mark.parametrize(
-    ("case", "expected"),
-    [
-        ("adpsgd", True),
-        ("odsgd-colocated algorithm.local=constant algorithm.strength=300", False),
-    ],
-)
-def test_an_update_that_is_not_linear_in_the_gradient_cannot_mix(case, expected):
-    assert (
-        check_mixing(build_trial(*case.split()), RunSettings(0.1, 0.9, 0)) == expected
-    )
-
-
 @pytest.mark.parametrize(("power", "index"), [(0, 3), (6, 3), (-5, 5), (1, 0), (0, 6)])
 def test_the_grid_grows_to_the_best_rate_and_momentum(power, index):
+    grid = import_script("grid_search")
+
     def train_bowl(runs, **_):
         curves = []
         for lr, momentum, _seed in runs:
-            distance = abs(math.log(lr / (1 - momentum), RATE_RATIO) - power)
-            distance += abs(MOMENTA.index(momentum) - index)
+            distance = abs(math.log(lr / (1 - momentum), grid.RATE_RATIO) - power)
+            distance += abs(grid.MOMENTA.index(momentum) - index)
             curves.append(Curve(crossing=1 + distance))
         return curves
 
-    result = search_grid(train_bowl, (0.12, 0.88), [0], [1, 2])
-    assert result.best.momentum == MOMENTA[index]
-    expected = RATE_RATIO**power * (1 - MOMENTA[index])
+    result = grid.search_grid(train_bowl, (0.12, 0.88), [0], [1, 2])
+    assert result.best.momentum == grid.MOMENTA[index]
+    expected = grid.RATE_RATIO**power * (1 - grid.MOMENTA[index])
     assert result.best.lr == pytest.approx(expected, rel=0.01)
     assert result.at_edge == (index == 6)
