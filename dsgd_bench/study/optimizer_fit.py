@@ -5,7 +5,7 @@ from msgspec import structs
 from dsgd_bench.config import read_study, sweep
 from dsgd_bench.config.rate_scaling import has_unknown_family
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import plan
+from dsgd_bench.study import plan, problem_cache
 
 
 def with_families(study: Study) -> Study:
@@ -22,7 +22,8 @@ def with_families(study: Study) -> Study:
         plan.estimate_cost(trial)  # it explains a missing PyTorch
         from dsgd_bench.trial.pytorch import factory
 
-        if family := factory.find_family(trial.optimizer, plan.build_problem(trial)):
+        problem = problem_cache.build_problem(trial)
+        if family := factory.find_family(trial.optimizer, problem):
             families[kind] = family
     if not families:
         return study

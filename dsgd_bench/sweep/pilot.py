@@ -352,7 +352,7 @@ def _are_same(runs: Sequence[Run]) -> bool:
         return False
     if gap == 0 and all(run.curve[-2][1] != run.curve[-1][1] for run in runs):
         return True  # they end alike, although none has reached a floor
-    areas = []
+    areas: list[float] = []
     for run in runs:
         points, losses = zip(*run.curve, strict=True)
         areas.append(float(np.trapezoid(losses, points)) / points[-1])

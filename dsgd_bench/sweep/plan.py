@@ -129,7 +129,7 @@ def _tune_added_algorithms(
 
     added = [trial for trial in trials if _is_added(trial, experiment)]
     rows = group_by(added, name_algorithm)
-    replaced = {}
+    replaced: dict[int, Trial] = {}
     for row, tuned in zip(
         rows, (yield from together(map(contest.tune_added, rows))), strict=True
     ):
