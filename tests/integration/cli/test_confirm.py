@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.io.trial_folder import READY
+from dsgd_bench.trace import trials
 from tests.integration.cli.command_line import wait_until
 from tests.support.paths import ROOT
 from tests.support.runs.summaries import read_verdicts
@@ -27,10 +27,13 @@ def study(dsgd_bench, tmp_path, monkeypatch):
     return dsgd_bench.study(text=STUDY)
 
 
-def read_confirmed(dsgd_bench, first_trials=3):
-    """Return the verdict at the largest size, after checking that a pair was added."""
+def read_confirmed(dsgd_bench):
+    """Return the verdict at the largest size, after checking that only it has raced."""
     folder = dsgd_bench.folder / "results" / "tiny"
-    assert len(list(folder.glob(f"*/{READY}"))) == first_trials + 12
+    stored = trials.read_trials(folder)
+    largest = max(trial.ranks for trial in stored)
+    added = {(x.ranks, x.algorithm.kind) for x in stored if x.repeat >= 3}
+    assert added == {(largest, "allreduce"), (largest, "adpsgd")}
     verdict = read_verdicts(folder)[-1]
     assert (verdict["winner"], verdict["rival"]) == ("adpsgd", "allreduce")
     assert verdict["speedup_interval"]
@@ -43,7 +46,7 @@ def test_a_simulation_confirms_the_largest_size_once(dsgd_bench, study):
     for options in ["--confirm"], ["--confirm"], []:
         process = dsgd_bench(*command, *options)
         assert process.returncode == 0, process.stderr
-        assert read_confirmed(dsgd_bench, first_trials=6)["speedup_is_significant"]
+        assert read_confirmed(dsgd_bench)["speedup_is_significant"]
 
 
 def test_the_ranks_of_an_enclosing_job_confirm(dsgd_bench, study):

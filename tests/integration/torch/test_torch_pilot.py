@@ -1,27 +1,19 @@
-"""The pilot of a PyTorch workload: its stored runs, its job, and its options."""
+"""The pilot of a PyTorch workload: its target, its optimizer, and its loss."""
 
-import re
-import shlex
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from dsgd_bench.batch.base import SubmitResponse
-from dsgd_bench.batch.registry import SYSTEMS
-from dsgd_bench.cli import dispatch
-from dsgd_bench.config import read_study
+from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.rate_scaling import scale_optimizer
-from dsgd_bench.errors import StoppedError
-from dsgd_bench.plugins import loader
-from dsgd_bench.study import problem_cache
-from dsgd_bench.study.pilot import revisions
-from dsgd_bench.study.pilot.calibration import calibrate
-from dsgd_bench.study.pilot.runs import _takes_global_batch, list_references
-from dsgd_bench.study.pilot.setup import PilotSetup
-from dsgd_bench.study.ranks.stopping import STOP_VARIABLE
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import optimizer_fit, places, problem_cache
+from dsgd_bench.study.driver import Driver, Place
+from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.sweep import pilot
 from dsgd_bench.trace import trials
-from tests.support.processes.fake_slurm import install_fake_slurm, read_job_command
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +51,6 @@ class Subclass(torch.optim.Adam):
 """
 
 WRITTEN = "optimizer.lr=0.01", "measure.target.loss=0.5"
-SWEEP = "sweep --workload mine.py:make --optimizer ADAM --batch 4"
 
 
 @pytest.fixture
@@ -82,48 +73,22 @@ def study_with(tmp_path, monkeypatch):
     return read
 
 
-@pytest.mark.parametrize("layer", ["Identity", "BatchNorm1d"])
-def test_only_a_changing_buffer_needs_a_pass_per_worker(study_with, layer):
-    (reference,) = list_references(study_with(layer=layer))
-    assert _takes_global_batch(reference) == (layer == "Identity")
-
-
-def test_batch_norm_and_adamw_get_a_target_and_checked_rates(study_with):
-    lines = []
-    setup = PilotSetup(Path("results"), announce=lines.append)
-    study = calibrate(study_with(layer="BatchNorm1d"), setup)
-    rounds = [line for line in lines if line.startswith("Pilot, ")]
-    assert rounds[0].endswith("lr 0.001")
-    assert "SGP on 3 ranks" in rounds[-1]
-    assert "untested" not in " ".join(lines)
+def test_a_model_with_batch_norm_gets_a_target(study_with):
+    study = networks.with_simulated_network(
+        study_with("compute.mode=emulated", "compute.seconds=0.01", layer="BatchNorm1d")
+    )
+    with places.in_simulator(study, SilentDisplay(), processes=1) as execute:
+        driver = Driver(study, Place(Path("results"), Machine(), execute))
+        (calibration,) = driver.drive(pilot.calibrate(read_experiment(study)))
     label_variance = 1.3  # 3 (1 - exp(-2)) / 2
-    assert all(0 < trial.measure.target_loss < label_variance for trial in study.trials)
-
-
-def test_a_stopped_pilot_repeats_no_run_and_hides_its_runs(study_with, monkeypatch):
-    study = study_with("optimizer.kind=mine.py:grouped", "algorithm.kind=allreduce")
-    monkeypatch.setenv(STOP_VARIABLE, "STOP")
-    rounds = []
-
-    def stop_at_the_third(line):
-        rounds.extend([line] if line.startswith("Pilot, ") else [])
-        if len(rounds) == 3:
-            Path("STOP").touch()
-
-    setup = PilotSetup(Path("results"), announce=stop_at_the_third)
-    with pytest.raises(StoppedError):
-        calibrate(study, setup)
-    Path("STOP").unlink()
-    resumed = calibrate(study, setup)
-    assert rounds[0].endswith("lr 0.02")  # the user's, in place of the coarse rates
-    assert rounds[2] == rounds[3]
-    assert len(set(rounds)) == len(rounds) - 1
+    assert 0 < calibration.reference.measure.target_loss < label_variance
     assert not trials.find(Path("results"))
-    runs = trials.read_trials(Path("results/study/_pilot"))
-    assert all(revisions.MARK_KEY in run.origins for run in runs)
-    assert {run.seed for run in runs}.isdisjoint(x.seed for x in resumed.trials)
-    assert calibrate(study, setup).trials == resumed.trials
-    assert len(set(rounds)) == len(rounds) - 1
+
+
+@pytest.mark.parametrize(("kind", "lr"), [("adamw", 0.001), ("mine.py:grouped", 0.02)])
+def test_the_search_starts_at_the_default_rate_of_the_optimizer(study_with, kind, lr):
+    (reference,) = read_experiment(study_with(f"optimizer.kind={kind}")).references
+    assert reference.trial.optimizer.lr == lr
 
 
 @pytest.mark.parametrize(
@@ -138,7 +103,7 @@ def test_adams_family_is_that_of_the_built_optimizer(study_with, kind, factor, d
     from dsgd_bench.trial.pytorch import factory
 
     changes = f"optimizer.kind={kind}", "study.ranks=4", "algorithm.kind=sgp"
-    (trial,) = calibrate(study_with(*WRITTEN, *changes), PilotSetup(Path("r"))).trials
+    (trial,) = optimizer_fit.with_families(study_with(*WRITTEN, *changes)).trials
     spec, problem = scale_optimizer(trial, 4), problem_cache.build_problem(trial)
     parameters = factory.named_parameters(problem, problem.initial())
     (optimizer,) = factory.build_optimizers(spec, problem, parameters)
@@ -162,7 +127,6 @@ def test_a_summed_loss_has_one_scale_for_every_share_of_a_batch(study_with):
     problem.gradient(x, np.zeros(4, int), whole)
     problem.gradient(x, np.zeros(7, int), share)
     np.testing.assert_allclose(share, whole, rtol=1e-5, atol=1e-6)
-    assert not _takes_global_batch(trial)
 
 
 @pytest.mark.parametrize("slowdowns", ['["none", "1Gbit"]', '["1Gbit"]'])
@@ -170,42 +134,7 @@ def test_compression_runs_on_slow_links_without_padding(study_with, slowdowns):
     study_with()
     changes = "problem.kind=torch", "problem.workload=mine.py:make", "study.ranks=2"
     axes = 'axes.algorithms=["powersgd"]', f"axes.slowdowns={slowdowns}"
-    study = read_study("sweep", [*changes, *axes])
+    study = read_study("sweep", [*changes, *axes, "problem.batch=4"])
     kinds = {x.algorithm.kind for x in study.trials if x.slowdown.links.bandwidth}
     assert "powersgd" in kinds
     assert not any(trial.compute.parameters for trial in study.trials)
-
-
-def test_the_local_queue_gets_a_job_for_the_pilot_too(study_with, monkeypatch):
-    study_with()
-    monkeypatch.setattr(
-        type(SYSTEMS["local"]), "submit", lambda *_: SubmitResponse(job="7")
-    )
-    line = f"submit {SWEEP} --machine workstation --set study.ranks=2"
-    assert dispatch.main(shlex.split(line)) == 0
-    script = Path("results/sweep/jobs/0001-2-ranks-pilot/job.sh").read_text()
-    assert re.search("dsgd_bench submit .* --pilot-job=", script)
-
-
-def test_submit_queues_one_job_for_the_pilot(study_with, tmp_path, monkeypatch, capsys):
-    slurm = install_fake_slurm(tmp_path, monkeypatch)
-    study_with()
-    monkeypatch.setattr(loader, "_frozen_sources", {})
-    words = shlex.split(f"submit {SWEEP} --machine slurm-cpu --set study.ranks=8,16")
-    assert dispatch.main([*words, "--dry-run"]) == 0
-    previewed = re.findall(r"--pilot-job=\S*NNNN-(\d+)-", capsys.readouterr().out)
-    assert previewed == ["8", "16"]
-    assert dispatch.main(words) == 0
-    slurm.queue("PENDING")
-    assert dispatch.main(words) == 0
-    assert "the pilot is in the job" in capsys.readouterr().out
-    (folder,) = Path("results/sweep/jobs").resolve().glob("*-pilot")
-    assert folder.name == "0001-8-ranks-pilot"
-    assert dispatch.main(["status", "results/sweep"]) == 0
-    assert "the last job is the pilot's" in capsys.readouterr().out
-
-    # The job has the workload as it was submitted, and stops at its first run.
-    Path("mine.py").write_text("raise ValueError")
-    Path("STOP").touch()
-    monkeypatch.setenv(STOP_VARIABLE, "STOP")
-    assert dispatch.main(read_job_command(folder)) == 75

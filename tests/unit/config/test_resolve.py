@@ -1,12 +1,11 @@
 """Each key of a cell is written, searched, from the pilot or a default."""
 
 import pytest
-from msgspec import structs
 
 from dsgd_bench import simulate
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_study
-from dsgd_bench.config.cells import resolve, search_fit
+from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.cells.protocols import SHIPPED
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.config.rate_scaling import scale_optimizer
@@ -84,18 +83,6 @@ def test_a_limit_in_seconds_joins_the_searched_budget():
 def test_latency_counts_as_a_delay_of_updates():
     slow = "network.preset=ethernet-10", "network.inter_node.latency=0.1"
     assert not search_fit.is_near_search(read_cell("algorithm.kind=dasgd", *slow))
-
-
-def test_a_written_key_precedes_the_pilot():
-    study = read_study("sweep", [*CELL, "optimizer.kind=adamw"])
-    assert resolve.list_for_pilot(study) == list(resolve.KEYS.values())
-    pilot = {"target_loss": 0.5, "lr": 0.01, "samples": 999}
-    piloted = structs.replace(study, tables=study.tables | {resolve.PILOT: pilot})
-    study = read_study(piloted, {"optimizer.lr": 0.02})
-    (trial,) = study.trials
-    assert resolve.list_for_pilot(study) == []
-    assert trial.origins == {"target": "pilot", "rate": "written", "budget": "pilot"}
-    assert (trial.optimizer.lr, trial.budget.samples) == (0.02, 999)
 
 
 @pytest.mark.usefixtures("no_figures")

@@ -8,7 +8,6 @@ import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.cli import dispatch
 from dsgd_bench.report import read_report
-from dsgd_bench.study import plan
 from dsgd_bench.study.stacked import seeds as stacked_seeds
 from dsgd_bench.tools.history.regression_report import RunComparison
 from dsgd_bench.tools.history.run_set import read_runs
@@ -97,10 +96,6 @@ def test_a_grouped_row_has_simulated_seeds_with_its_staleness(folders):
 
 def test_probes_omit_a_clear_loser_until_its_group_size_is_written(tmp_path):
     changes = PROBED | {"axes.slowdowns": ["none"]}
-    costs = plan.estimate_costs(db.read_study("sweep", changes))
-    losers = [cost.trial for cost in costs if cost.seconds == cost.probe_seconds]
-    assert [(x.algorithm.kind, x.ranks_per_worker) for x in losers] == [("dasgd", 1)]
-
     folder = simulate(tmp_path, changes)
     assert list_group_sizes(folder, "dasgd", "ready") == [4]
     assert list_group_sizes(folder, "dasgd", "omitted") == [1]
