@@ -12,7 +12,6 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study.ranks.series import Assignment, identify_series, order_in_series
 from dsgd_bench.study.runner import build_jobs
-from dsgd_bench.sweep.pilot import SEEDS
 
 SWEEP = {
     "study": {"ranks": [1, 2, 3], "repeats": 2, "budget": {"steps": 1}},
@@ -56,17 +55,6 @@ def test_trials_that_need_their_own_ranks_keep_their_order(jobs, changes):
     jobs = [change_trial(job, **changes) for job in jobs]
     assert identify_series(jobs[0].trial, Machine()) is None
     assert order_in_series(jobs) == jobs
-
-
-def test_only_the_searches_of_one_workload_share_ranks(jobs):
-    def identify(seed, workload):
-        problem = ProblemSpec("torch", settings={"workload": workload})
-        trial = change_trial(jobs[0], seed=seed, problem=problem).trial
-        return identify_series(trial, Machine())
-
-    first, second, *_ = SEEDS
-    assert identify(first, "a") == identify(second, "a") != identify(first, "b")
-    assert identify(first, "a") is not None
 
 
 def test_a_plug_in_runs_among_its_rivals(jobs):

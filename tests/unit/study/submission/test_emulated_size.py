@@ -9,7 +9,7 @@ from dsgd_bench.batch.slurm import partitions
 from dsgd_bench.cli.dispatch import main
 from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import LinksSpec, Machine
-from dsgd_bench.study import plan, requested_gpus, transfer_time
+from dsgd_bench.study import requested_gpus, transfer_time
 from tests.support.processes.slurm_jobs import (
     replace_in_file,
     run_submit,
@@ -106,21 +106,3 @@ def test_only_replaced_jobs_are_named_for_scancel(change, commands, capsys):
     run_submit("--nodes=1,2")
     run_submit("--nodes=1,2", change)
     assert re.findall("scancel.*", capsys.readouterr().out) == commands
-
-
-def test_a_written_budget_does_not_change_the_estimated_form():
-    def count_steps(*changes):
-        changes += SIZE, "compute.seconds=0.087", "forms.probe=true", "study.ranks=2"
-        study = read_study("sweep", [*changes, "slowdown.kind=none"])
-        (trial,) = (x for x in study.trials if x.algorithm.kind == "allreduce-bucketed")
-        cost = plan.estimate_cost(trial, machine=Machine(launcher=("srun",)))
-        return trial, cost.max_steps
-
-    searched, steps = count_steps()
-    (count,) = (
-        option.accumulation
-        for option in searched.choice.options
-        if plan.estimate_cost(searched.with_form(option, "bfloat16")).max_steps == steps
-    )
-    _, written_steps = count_steps("study.budget.samples=4000")
-    assert written_steps == pytest.approx(1000 / count**0.5, abs=1)

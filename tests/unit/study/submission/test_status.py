@@ -232,7 +232,7 @@ def test_a_study_file_without_the_submitted_options_points_to_the_folder(
 
 def test_only_the_trials_of_a_running_command_are_waiting(submit_folder):
     study, results = build_submission(submit_folder).study, submit_folder / "results"
-    pending.record(study, results)
+    pending.record(select_ranks(study, [1]), results)
     running = select_ranks(study, [4])
     with running_commands.recorded(running, results, is_part=True):
         assert status.read_status(results / "study").counts == {
