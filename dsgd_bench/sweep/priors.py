@@ -89,7 +89,7 @@ def predict_samples(linked: Trial, calibration: Calibration) -> float:
 def limit_samples(trial: Trial, calibration: Calibration) -> float:
     """Return the most samples that a form may train on."""
     growth = _compare_batches(trial, calibration.reference)
-    length = MAX_TRAININGS * math.pow(max(1, growth / 2), MAX_TRAININGS_EXPONENT)
+    length: float = MAX_TRAININGS * math.pow(max(1, growth / 2), MAX_TRAININGS_EXPONENT)
     return length * calibration.training
 
 
