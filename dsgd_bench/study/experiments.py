@@ -202,8 +202,8 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     batches = size * (1 if is_formed else example.compute.accumulation)
     ranks, own = 1, example.compute
     if own.mode == "measured" and not example.network:
-        most = min(size, max(trial.mpi_ranks for trial in study.trials))
-        ranks = max(count for count in range(1, most + 1) if size % count == 0)
+        most = study.pilot_ranks or max(trial.mpi_ranks for trial in study.trials)
+        ranks = max(x for x in range(1, min(size, most) + 1) if size % x == 0)
     compute = ComputeSpec(
         device=own.device,
         precision=own.precision,

@@ -207,4 +207,5 @@ def restore(folder: Path) -> Iterator[PlanRequest]:
         loader.freeze(trial.sources.values())  # a tuned study names their files
     with inputs.as_submitted(trials, job_snapshot.input_store(folder.parents[1])):
         loader.trust(job_snapshot.read_sources(folder))
-        yield structs.replace(request, study=read_study(request.study))
+        study, ranks = read_study(request.study), request.study.pilot_ranks
+        yield structs.replace(request, study=structs.replace(study, pilot_ranks=ranks))

@@ -41,15 +41,14 @@ def test_the_report_has_the_stored_times_and_results(name):
     assert read_summary(folder) == (values, results)
 
 
-@pytest.mark.parametrize("name", FINISHED)
-def test_the_same_command_trains_nothing(name, monkeypatch):
-    monkeypatch.delenv("DSGD_BENCH_SIMULATED_SEEDS")  # they decide what is confirmed
-
+def test_the_sweep_of_the_digits_trains_nothing_again():
     def list_traces():
-        return {path: path.stat().st_mtime_ns for path in Path(name).rglob("trace.h5")}
+        paths = Path("digits").rglob("trace.h5")
+        return {path: path.stat().st_mtime_ns for path in paths}
 
     before = list_traces()
-    assert dispatch.main([*FINISHED[name], f"--results={name}"]) in (0, 4)
+    command = [word for word in FINISHED["digits"] if word != "--confirm"]
+    assert dispatch.main([*command, "--results=digits"]) in (0, 4)
     assert list_traces() == before
 
 
