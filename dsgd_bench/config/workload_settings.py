@@ -51,8 +51,13 @@ def apply(
         return tables
     is_sweep = tuned.tune_options(tables).pilot
     is_digits = written.get("problem") == protocols.SHIPPED.problem
-    has_given_batch = all("batch" in x for x in _as_list(overrides.get("problem", {})))
-    has_foreign_batch = (is_shipped or is_digits) and not has_given_batch
+    given = _as_list(overrides.get("problem", {}))
+    has_given_batch = all("batch" in x for x in given)
+    # A shipped study's batch suits the workload that the study itself names.
+    is_replaced = any("workload" in x for x in given)
+    has_own_workload = names_workload(written.get("problem")) and not is_replaced
+    has_suitable_batch = has_given_batch or has_own_workload
+    has_foreign_batch = (is_shipped or is_digits) and not has_suitable_batch
     # The rates of other shipped studies belong to their own optimizers.
     keeps_optimizer = is_shipped and not (is_sweep or SIZE in tables)
     needs_optimizer = not (keeps_optimizer or _has_optimizer(tables))

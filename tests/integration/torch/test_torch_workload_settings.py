@@ -94,6 +94,11 @@ def test_only_a_batch_that_the_user_wrote_counts():
             db.read_study(study, WORKLOAD)
 
 
+def test_a_shipped_study_keeps_its_batch_only_for_its_own_workload():
+    assert find_settings(db.read_study("finetune")) == ("adamw", 16)
+    assert find_settings(read_command(study="finetune")) == ("adamw", 4)
+
+
 def test_an_optimizer_may_be_in_the_workloads_file():
     write_model('optimizer="model.py:optimize", batch=4')
     given = read_command("--optimizer model.py:optimize")
