@@ -10,14 +10,14 @@ from dsgd_bench.io.trial_folder import READY
 
 @pytest.mark.parametrize("has_results", [False, True])
 def test_an_interrupted_study_names_the_next_steps(has_results, command, monkeypatch):
-    def interrupt(study, results, *_):
+    def interrupt(study, machine, results, *_):
         trial = results / study.name / "0123456789ab"
         trial.mkdir(parents=True)
         if has_results:
             (trial / READY).touch()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("dsgd_bench.study.simulation.simulate_study", interrupt)
+    monkeypatch.setattr("dsgd_bench.study.runner.run_study", interrupt)
     monkeypatch.setattr(signal, "signal", lambda *_: None)  # keep pytest's Ctrl-C
     status, errors = command("simulate", "smoke", "--results", "my runs")
     assert status == INTERRUPTED

@@ -154,7 +154,7 @@ def test_a_small_job_runs_a_condition_on_its_largest_size(slowdown):
         ({"study.ranks": [2, 4, 8]}, {2, 4}, {"8 ranks"}),
     ]:
         study = read_study("sweep", changes | sizes)
-        fitted = prepare_study(study, site, None, fits_job=True)
+        fitted = prepare_study(study, site, fits_job=True)
         assert {trial.ranks for trial in fitted.trials} == expected
         assert list_left_out(fitted) == left_out
 
