@@ -119,8 +119,7 @@ def main(
         return EXIT_INVALID
     try:
         requirements.check_mpi4py()  # a site's build may not even survive MPI_Init
-        job = Job.read(path)
-        loader.trust(source_store.read(path, job.trial.sources))
+        job = _load_job(path)
         seconds = extend_watchdog(job.trial, job.machine.watchdog)
         rank_environment.raise_limits()
         with _startup_watchdog(seconds, folder, heartbeat_file=path) as watchdog:
@@ -146,6 +145,13 @@ def main(
         return EXIT_INVALID
     kill_after(max(seconds, MIN_STARTUP_SECONDS))
     return 0
+
+
+def _load_job(path: Path) -> Job:
+    """Read a job file, and allow its plug-ins to run."""
+    job = Job.read(path)
+    loader.trust(source_store.read(path, job.trial.sources))
+    return job
 
 
 def _run_launched_trial(
@@ -204,7 +210,7 @@ def _receive_trial(world: "MpiFabric") -> tuple[Job, TrialFolder] | None:
     job_file, probe = series.Assignment.from_line(line)
     try:
         shared_folder.check_on_rank(job_file.parent, probe)
-        job = Job.read(job_file)
+        job = _load_job(job_file)
     except DsgdError:  # the trial then gets new ranks, which report the error
         world.abort(EXIT_INVALID)
     world.barrier()

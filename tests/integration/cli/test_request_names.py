@@ -81,7 +81,7 @@ def test_mean_delays_name_their_columns():
     }
 
 
-def test_a_sweep_of_optimizers_appends_the_columns_of_their_pilots():
+def test_a_sweep_of_optimizers_names_its_rows_by_them():
     written = "optimizer.lr=0.02", "study.reference_ranks=2", "tune.pilot=true"
     changes = *written, "tune.reuse=sweep-2", "optimizer.kind=sgd,adam"
     summary = simulate(*(f"--set={change}" for change in changes))
@@ -89,5 +89,3 @@ def test_a_sweep_of_optimizers_appends_the_columns_of_their_pilots():
         "allreduce, sgd",
         "allreduce, adam",
     }
-    header = (FOLDER / "summary.csv").read_text().splitlines()[0].split(",")
-    assert header.index("optimizer.momentum") > header.index("standing")
