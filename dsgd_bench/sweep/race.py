@@ -49,6 +49,10 @@ leader's time."""
 MIN_BUDGET, FIRST_BUDGET = 1.2, 1.5
 """The least budget over the leader's time, and the first one over its prediction."""
 
+STALL_FACTOR = 2.5
+"""A miss within this multiple of the other seeds' times shows too high a rate, even if
+lower ones are slower on those seeds."""
+
 ASSUMED_SPREAD = 0.15
 """The standard deviation of the logarithm of a time, until two runs can show it."""
 
@@ -205,7 +209,8 @@ class Race:
         form, level = leader
         arms = []
         if form.has_open_rate:
-            arms = [Arm(form, x) for x in (level - 1, level + 1) if abs(x) <= MAX_LEVEL]
+            steps = (-1, 1, -2, -3) if self._is_unstable(leader) else (-1, 1)
+            arms = [Arm(form, level + x) for x in steps if abs(level + x) <= MAX_LEVEL]
         others = []
         # A leader that cannot reach the target has refuted its prediction.
         has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
@@ -246,10 +251,17 @@ class Race:
         count, most = len(self.attempts[arm]), len(self.attempts[leader])
         if count >= most or (most > 1 and self._is_spent()):
             return False
-        if count == 0:
+        is_safer = arm.form is leader.form and arm.level < leader.level
+        if count == 0 or (is_safer and self._is_unstable(leader)):
             return True
         doubt = SPREADS * self._spread / math.sqrt(count)
         return self.measure_lag(arm, leader) < doubt - MIN_GAIN
+
+    def _is_unstable(self, arm: Arm) -> bool:
+        """Return whether an arm has missed one seed by far, but not all of them."""
+        attempts = self.attempts[arm]
+        slowest = max((x.seconds for x in attempts if not x.is_miss), default=math.inf)
+        return any(x.is_miss and x.limit > STALL_FACTOR * slowest for x in attempts)
 
     def _measure_spread(self) -> float:
         """Return the pooled deviation between the pilot's and the leaders' seeds."""

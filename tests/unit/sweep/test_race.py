@@ -361,3 +361,18 @@ def test_a_model_that_meets_the_target_untrained_has_no_crossing():
 
     model = Model(alter=alter_race("sgp", meet_at_once, lambda x: x.seed == 1))
     assert list_leaders(model.answer(), "sgp")
+
+
+def test_a_leader_that_stalls_on_some_seeds_gives_way_to_a_lower_rate():
+    def stalls(trial):
+        return trial.seed >= 2 and trial.optimizer.lr > 0.6 * model.find_best_rate(
+            trial
+        )
+
+    def miss(run):
+        return run._replace(seconds=math.inf, samples=math.inf)
+
+    model = Model(alter=alter_race("allreduce", miss, stalls))
+    leaders = list_leaders(model.answer(), "allreduce")
+    assert len(leaders) >= 4
+    assert not any(map(stalls, leaders))

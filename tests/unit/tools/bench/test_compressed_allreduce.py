@@ -22,7 +22,7 @@ def test_speedup_follows_the_compression_ratio_on_a_slow_network(capsys):
     # at 1 MB/s, only the message size matters
     whole, halved, bits = (
         foms[f"mean_times_faster_{name}_64KiB"][0]
-        for name in ("whole", "bfloat16", "sign")
+        for name in ("none", "bfloat16", "sign")
     )
     assert halved == pytest.approx(2 * whole, rel=0.01)
     assert bits == pytest.approx(32 * whole, rel=0.05)
