@@ -12,6 +12,7 @@ from dsgd_bench.config import batch_scaling
 from dsgd_bench.config.cells import searches
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import find_training
+from dsgd_bench.spec import communication
 from dsgd_bench.spec.cell import Role
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 from dsgd_bench.sweep import pilot
@@ -51,12 +52,12 @@ def race_condition(
     race = Race(training, calibration.cost, calibration.samples)
     rivals = Side([x for x in forms if not (x.is_all_reduce or x.is_control)])
     baselines = _merge_equal_trainings([x for x in forms if x.is_all_reduce])
+    plain = _choose_plain_ddp(forms)
     all_reduce = Side(baselines + _list_at_rivals_rates(baselines, rivals.forms))
     yield from race.compare(all_reduce, rivals, min_seeds)
     leaders = [side.leader for side in (all_reduce, rivals) if side.leader]
     shown = list(leaders)
 
-    plain = next((form for form in forms if form.trial.cell.is_plain_ddp), None)
     if plain and plain is not leaders[0].form:
         # A rate that was tuned for another batch would make plain DDP a straw man.
         leader, level = leaders[0]
@@ -100,6 +101,28 @@ def _merge_equal_trainings(forms: Sequence[Form]) -> list[Form]:
             form.family = f"{BASELINE} {identify_optimizer(trial.optimizer)} {rate}"
     alike = group_by(sort_by_time(forms), lambda form: (form.family, form.accumulation))
     return [form for form, *_ in alike]
+
+
+def _choose_plain_ddp(forms: Sequence[Form]) -> Form | None:
+    """Return plain DDP's form, which overlaps only if that is no slower.
+
+    DDP sends a small model as one bucket, so our cost of overlapping is not DDP's.
+    """
+    overlapped = next((form for form in forms if form.trial.cell.is_plain_ddp), None)
+    if overlapped is None:
+        return None
+    training = overlapped.family, overlapped.accumulation
+    for form in forms:
+        algorithm = form.trial.algorithm
+        is_plain = algorithm.kind == BASELINE and not form.trial.cell.is_per_node
+        is_plain &= not communication.sixteen_bit_dtype(algorithm.settings)
+        is_alike = (form.family, form.accumulation) == training
+        if is_plain and is_alike and form.pace < overlapped.pace:
+            for each in form, overlapped:
+                cell = structs.replace(each.trial.cell, is_plain_ddp=each is form)
+                each.trial = structs.replace(each.trial, cell=cell)
+            return form
+    return overlapped
 
 
 def _list_at_rivals_rates(

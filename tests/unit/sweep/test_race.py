@@ -240,16 +240,26 @@ def test_plain_ddp_has_two_seeds_and_its_own_rate(exponent):
 
 
 def test_plain_ddp_takes_the_rate_of_a_leader_with_its_batch():
-    def alter(purpose, trial, run):
-        if purpose is Purpose.PROBES and trial.cell.is_plain_ddp:
-            return Run(timing=run.timing._replace(step=2 * run.timing.step))
+    def alter(purpose, _, run):
         model.rates["allreduce"] = 2**-4 if purpose is Purpose.PILOT else 2**-3
         return run
 
-    model = Model(alter=alter)
-    model.answer()
+    model = Model(alter=alter, transfers={"allreduce": 0.001})
+    model.answer(SLOW_LINKS | {"forms.accumulation": [1]})
     raced = [x for x in model.list_trials(Purpose.RACE) if x.cell.is_plain_ddp]
-    assert {(x.optimizer.lr, x.seed) for x in raced} == {(0.125, 0), (0.125, 1)}
+    assert [(x.seed, is_narrow(x)) for x in raced] == [(0, False), (1, False)]
+    assert measure_detuning(model, raced[0]) < 1.2
+
+
+def test_plain_ddp_does_not_pay_for_an_overlap_that_slows_it_down():
+    def alter(purpose, trial, run):
+        if purpose is Purpose.PROBES and trial.algorithm.kind == "allreduce-bucketed":
+            return Run(timing=run.timing._replace(step=2 * run.timing.step))
+        return run
+
+    answer = Model(alter=alter).answer()
+    assert list_plain(answer) == list_leaders(answer, "allreduce")
+    assert {trial.algorithm.kind for trial in list_plain(answer)} == {"allreduce"}
 
 
 def test_the_control_runs_once_for_half_as_long_again_as_the_winner():
