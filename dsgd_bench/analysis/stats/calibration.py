@@ -3,11 +3,11 @@
 Each seed gives one value and one whole curve. The interval consists of the positions at
 which a paired t-test finds no difference between the value and the curve, as in
 Fieller's method. It therefore includes the noise of both, and whatever a seed does to
-both alike cancels. The test assumes that these differences are roughly normal, which
-permits an interval from fewer seeds than the rank tests of `stats.paired` need.
+both alike cancels. The test assumes that these differences are roughly normal.
 """
 
 import math
+from functools import cache
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -18,6 +18,7 @@ POINTS_PER_SEGMENT = 256
 """Number of positions that are tested between two points of the curve."""
 
 
+@cache
 def t_quantile(degrees: int, confidence: float = CONFIDENCE) -> float:
     """Return t such that Student's distribution has `confidence` between -t and t."""
     # With t = sqrt(degrees) tan(a), the density of a is cos(a)^(degrees - 1), scaled.

@@ -17,7 +17,6 @@ target later if it exhausted its budget, and never if it diverged.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import Enum
 from functools import cache
 from math import exp, inf, isnan, log, nan
 from statistics import NormalDist, median
@@ -33,6 +32,7 @@ from dsgd_bench.analysis.stats.alpha_spending import (
     unanimous_pairs,
 )
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
+from dsgd_bench.analysis.stats.speedup_interval import Significance as Significance  # noqa: PLC0414
 
 Floats = NDArray[np.float64]
 
@@ -71,23 +71,6 @@ class CensoredTime(NamedTuple):
     seconds: float
     done: bool = True
     resolution: float = 0.0
-
-
-class Significance(Enum):
-    """Result of a significance test between two algorithms.
-
-    The values are written to the ``told`` column of CSV and JSON files, which scripts
-    parse. Text for people uses `label`.
-    """
-
-    FASTER = "faster"
-    SLOWER = "slower"
-    INCONCLUSIVE = "cannot be told yet"
-
-    @property
-    def label(self) -> str:
-        """The result for display: "faster", "slower" or "inconclusive"."""
-        return "inconclusive" if self is Significance.INCONCLUSIVE else self.value
 
 
 @dataclass(frozen=True)
