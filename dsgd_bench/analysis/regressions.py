@@ -1,12 +1,13 @@
 """Regression detection between two sets of runs of the same configurations.
 
-Both sets use the same repeats and seeds, so times are compared in pairs. All
-configurations are tested as one family of comparisons; see `pairs`.
+Both sets use the same repeats and seeds, so times are compared in pairs. Each
+configuration gets the interval of a speedup, without an allowance for the tuning, and
+widened for the number of configurations.
 """
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from dsgd_bench.analysis.aggregation import (
     RunGroup,
@@ -16,14 +17,9 @@ from dsgd_bench.analysis.aggregation import (
     seconds_per_epoch,
 )
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
-from dsgd_bench.analysis.stats.paired import (
-    CensoredTime,
-    PairedComparison,
-    Significance,
-    compare_pairs,
-    holm_significance,
-    pairs_needed,
-)
+from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import compare_pairs
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.host.provenance_lookup import find_value
 
 ConfigKey = tuple[str, str, str]
@@ -43,24 +39,29 @@ class TimeChange:
         The earlier and the later runs.
     to_target : bool
         True if times to target are compared, False if times per epoch are.
-    comparison : PairedComparison or None
+    ratio : Estimate or None
         Ratio of later to earlier times; None if no pair of runs is comparable.
-    significance : Significance
-        Result of the significance test, corrected for the number of configurations.
-    more_repeats : int or None
-        Estimated number of additional repeats needed for significance; None if the
-        result is already significant or no number of repeats would suffice.
-    is_regression : bool
-        Whether the configuration is significantly slower by more than the tolerance.
     """
 
     before: RunGroup
     after: RunGroup
     to_target: bool
-    comparison: PairedComparison | None
-    significance: Significance = Significance.INCONCLUSIVE
-    more_repeats: int | None = None
-    is_regression: bool = False
+    ratio: Estimate | None
+
+    @property
+    def significance(self) -> Significance:
+        """The verdict on the later runs: whether the ratio's interval excludes 1."""
+        if self.ratio is None or self.ratio.confidence is None:
+            return Significance.INCONCLUSIVE
+        if self.ratio.low > 1:
+            return Significance.SLOWER
+        return Significance.FASTER if self.ratio.high < 1 else Significance.INCONCLUSIVE
+
+    def is_regression(self, tolerance: float) -> bool:
+        """Return whether the whole interval exceeds 1 by more than a fraction."""
+        if self.ratio is None or self.significance is not Significance.SLOWER:
+            return False
+        return self.ratio.low > 1 + tolerance and not _control_missed(self)
 
 
 def group_by_config(runs: Iterable[RunMetrics]) -> dict[ConfigKey, RunGroup]:
@@ -87,49 +88,15 @@ def start_time(run: RunMetrics) -> str:
     return str(find_value(run.provenance, "time_utc") or "")
 
 
-def compare_groups(
-    pairs: Sequence[tuple[RunGroup, RunGroup]], tolerance: float = 0.0
-) -> list[TimeChange]:
-    """Compare (before, after) pairs of groups as one family of significance tests."""
-    times = []  # the (after, before) times of every repeat that both groups have
+def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChange]:
+    """Compare (before, after) pairs of groups, with intervals that hold together."""
+    changes = []
     for before, after in pairs:
         to_target = _has_time_to_target(before, after)
         time = censored_time_to_target if to_target else seconds_per_epoch
-        times.append(pair_by_repeat(after.runs, before.runs, time))
-    comparisons = [compare_pairs(time_pairs) for time_pairs in times]
-    scale = 1.0 / (1.0 + tolerance)
-    discounted = [
-        compare_pairs(
-            [(_scale_time(later, scale), earlier) for later, earlier in time_pairs]
-        )
-        for time_pairs in times
-    ]
-    changes = [
-        TimeChange(old, new, _has_time_to_target(old, new), comparison)
-        for (old, new), comparison in zip(pairs, comparisons, strict=True)
-    ]
-
-    # Only the changes that have a paired comparison are tested.
-    family = {index: paired for index, paired in enumerate(comparisons) if paired}
-    results = holm_significance(list(family.values()))
-    beyond_tolerance = holm_significance([paired for paired in discounted if paired])
-    for (index, comparison), result, excess in zip(
-        family.items(), results, beyond_tolerance, strict=True
-    ):
-        change = changes[index]
-        is_inconclusive = result is Significance.INCONCLUSIVE
-        needed = pairs_needed(comparison, len(family)) if is_inconclusive else None
-        changes[index] = replace(
-            change,
-            significance=result,
-            more_repeats=needed - comparison.ratio.count if needed else None,
-            is_regression=excess is Significance.SLOWER and not _control_missed(change),
-        )
+        paired = compare_pairs(pair_by_repeat(after.runs, before.runs, time))
+        changes.append(TimeChange(before, after, to_target, paired and paired.ratio))
     return changes
-
-
-def _scale_time(time: CensoredTime, factor: float) -> CensoredTime:
-    return CensoredTime(time.seconds * factor, time.done, time.resolution * factor)
 
 
 def _control_missed(change: TimeChange) -> bool:

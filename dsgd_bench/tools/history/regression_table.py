@@ -7,8 +7,7 @@ from dsgd_bench.analysis import corrections, labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.regressions import TimeChange
-from dsgd_bench.analysis.stats.paired import Significance
-from dsgd_bench.report.tables.numbers import MISSING, format_estimate, format_number
+from dsgd_bench.report.tables.numbers import format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
 
@@ -57,17 +56,8 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
         ),
         ReportColumn("after / before", "1", format_ratio),
         ReportColumn("verdict", "", format_verdict),
-        ReportColumn(
-            "more repeats",
-            "needed",
-            lambda row: str(row.change.more_repeats or MISSING),
-        ),
     ]
-    hidden = {
-        "case": not any(row.line.case for row in rows),
-        "time": bool(unit),
-        "more repeats": not any(row.change.more_repeats for row in rows),
-    }
+    hidden = {"case": not any(row.line.case for row in rows), "time": bool(unit)}
     columns = [column for column in columns if not hidden.get(column.name)]
     return tabulate(columns, rows)
 
@@ -81,19 +71,13 @@ def _name_algorithm(row: ChangeRow) -> str:
 
 def format_verdict(row: ChangeRow) -> str:
     """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
-    comparison = row.change.comparison
+    ratio = row.change.ratio
     if corrections.spans_repair(row.change):
         return corrections.NOT_COMPARABLE
-    if comparison is None:
+    if ratio is None:
         return "no common repeat"
-    if comparison.ratio.low == comparison.ratio.high == 1.0:
+    if ratio.low == ratio.high == 1.0:
         return "equal"
-    if (
-        comparison.below_resolution
-        and row.change.significance is Significance.INCONCLUSIVE
-        and not row.change.more_repeats
-    ):
-        return "below resolution"
     return row.change.significance.label
 
 
@@ -114,8 +98,4 @@ def _format_time(change: TimeChange, group: RunGroup) -> str:
 
 def format_ratio(row: ChangeRow) -> str:
     """Return the cell with the ratio of the later to the earlier time."""
-    return (
-        format_estimate(row.change.comparison.ratio)
-        if row.change.comparison
-        else MISSING
-    )
+    return format_estimate(row.change.ratio)

@@ -7,8 +7,6 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import min_pairs
-from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import regression_table
@@ -23,7 +21,7 @@ GroupPairs = Sequence[tuple[RunGroup, RunGroup]]
 
 
 class TimeMethod:
-    """Comparison of times to target, or of times per epoch, by the signed-rank test.
+    """Comparison of times to target, or of times per epoch.
 
     A kind of study overrides what differs for it, and is listed in `methods`.
     """
@@ -49,23 +47,21 @@ class TimeMethod:
         """Return the measurements of an archive that continue another configuration."""
         return ()
 
-    def compare(self, pairs: GroupPairs, tolerance: float = 0.0) -> list[TimeChange]:
-        """Test the configurations as one family; `tolerance` is a fraction."""
-        return compare_groups(pairs, tolerance)
+    def compare(self, pairs: GroupPairs) -> list[TimeChange]:
+        """Return the ratios, with intervals that are widened for their number."""
+        return compare_groups(pairs)
 
-    def find_changes(
-        self, pairs: GroupPairs, tolerance: float = 0.0
-    ) -> list[TimeChange]:
+    def find_changes(self, pairs: GroupPairs) -> list[TimeChange]:
         """Like `compare`, but without a ratio across a repair of dsgd-bench."""
         comparable = {
             index: pair
             for index, pair in enumerate(pairs)
             if not corrections.separates(*pair)
         }
-        tested = self.compare(list(comparable.values()), tolerance)
+        tested = self.compare(list(comparable.values()))
         changes = dict(zip(comparable, tested, strict=True))
         return [
-            changes.get(index) or TimeChange(old, new, to_target=False, comparison=None)
+            changes.get(index) or TimeChange(old, new, to_target=False, ratio=None)
             for index, (old, new) in enumerate(pairs)
         ]
 
@@ -102,20 +98,3 @@ class TimeMethod:
     def invalid_results(self, changes: Sequence[TimeChange]) -> int:  # noqa: ARG002
         """Count the configurations whose later runs finished, but must fail a check."""
         return 0
-
-    def too_few_repeats(self, changes: Sequence[TimeChange]) -> str:
-        """Return why no difference can be significant, or ``""``."""
-        ratios = [change.comparison.ratio for change in changes if change.comparison]
-        repeats = max((ratio.count for ratio in ratios), default=0)
-        return describe_shortage(repeats, min_pairs(max(len(ratios), 1)), len(changes))
-
-
-def describe_shortage(repeats: int, needed: int, configurations: int) -> str:
-    """Return a message if there are fewer repeats than a test needs, or ``""``."""
-    if repeats >= needed:
-        return ""
-    return (
-        f"with {pluralize(repeats, 'repeat')} of "
-        f"{pluralize(configurations, 'configuration')}, no difference can be "
-        f"statistically significant: set study.repeats to at least {needed}"
-    )

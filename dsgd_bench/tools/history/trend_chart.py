@@ -62,8 +62,8 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     blue, orange = style.BLUE, style.ORANGE
     axes.errorbar(days, medians, yerr=(below, above), fmt="o-", color=blue, capsize=3)
     for day, value, entry in zip(days, medians, entries, strict=True):
-        if entry.is_significant and entry.change and entry.change.comparison:
-            change = entry.change.comparison.ratio
+        if entry.is_significant and entry.change and entry.change.ratio:
+            change = entry.change.ratio
             label = (
                 format_estimate(change) if change.bound else format_number(change.value)
             )

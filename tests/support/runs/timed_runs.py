@@ -44,7 +44,7 @@ def summarize_runs(*groups):
     return compare_configs(group_runs(run for group in groups for run in group))
 
 
-def compare_runs(before, after, tolerance=0.0):
+def compare_runs(before, after):
     earlier, later = group_by_config(before), group_by_config(after)
     pairs = [(earlier[key], later[key]) for key in later if key in earlier]
-    return compare_groups(pairs, tolerance)
+    return compare_groups(pairs)

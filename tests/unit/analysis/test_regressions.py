@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.analysis.aggregation import summarize
 from dsgd_bench.analysis.metrics.run_record import TargetMetrics
-from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from tests.support.runs import synthetic
 from tests.support.runs.regression_runs import CONFIGS, REPEATS, config_runs
 from tests.support.runs.timed_runs import compare_runs, timed_runs
@@ -17,7 +17,10 @@ from tests.support.runs.timed_runs import compare_runs, timed_runs
 def test_control_that_misses_is_not_a_regression():
     before = timed_runs("independent", [1.0] * 6)
     (change,) = compare_runs(before, timed_runs("independent", [9.0] * 6, end=3.0))
-    assert (change.significance, change.is_regression) == (Significance.SLOWER, False)
+    assert (change.significance, change.is_regression(0.0)) == (
+        Significance.SLOWER,
+        False,
+    )
 
 
 SHARED, NOISE = 0.1, 0.02
@@ -63,17 +66,22 @@ def test_only_the_slowed_configuration_is_a_regression():
     rng, result = np.random.default_rng(2), []
     for _ in range(20):
         before, after = before_and_after(rng, {7: 1.1})
-        changes = compare_runs(before, after, tolerance=0.02)
-        result.append([i for i, change in enumerate(changes) if change.is_regression])
+        changes = compare_runs(before, after)
+        result.append(
+            [i for i, change in enumerate(changes) if change.is_regression(0.02)]
+        )
         assert changes[7].significance is Significance.SLOWER
-        assert changes[7].comparison.ratio.value == pytest.approx(1.1, abs=0.04)
+        assert changes[7].ratio.value == pytest.approx(1.1, abs=0.04)
     assert result.count([7]) >= 18
 
 
 def test_slowdown_within_the_tolerance_is_not_a_regression():
     before, after = before_and_after(np.random.default_rng(3), {7: 1.1})
-    change = compare_runs(before, after, tolerance=0.15)[7]
-    assert (change.significance, change.is_regression) == (Significance.SLOWER, False)
+    change = compare_runs(before, after)[7]
+    assert (change.significance, change.is_regression(0.15)) == (
+        Significance.SLOWER,
+        False,
+    )
 
 
 def test_configurations_are_matched_regardless_of_study_name():
@@ -94,21 +102,20 @@ def test_repeats_are_paired_by_seed_and_the_last_run_counts():
     runs = with_times(config_runs(), np.arange(1.0, REPEATS + 1))
     again = [replace(runs[3], target=TargetMetrics(99.0))]
     (change,) = compare_runs(runs, [*again, *reversed(runs)][:-1])
-    assert change.comparison.ratio.count == REPEATS - 1
-    assert change.comparison.ratio.low == change.comparison.ratio.high == 1.0
+    assert change.ratio.count == REPEATS - 1
+    assert change.ratio.low == change.ratio.high == 1.0
     later = {**runs[3].provenance, "time_utc": "2025-06-01T00:00:00Z"}
     (change,) = compare_runs(
         runs, [*(replace(run, provenance=later) for run in again), *runs]
     )
-    assert change.comparison.ratio.high > 1.0
+    assert change.ratio.high > 1.0
 
 
 def test_newly_missed_target_is_a_regression():
     runs = with_times(config_runs(), [1.0] * REPEATS)
     never = with_times(runs, [None] * REPEATS)
-    (change,) = compare_runs(runs, never, tolerance=0.5)
-    assert change.is_regression
-    assert change.comparison.ratio.high == np.inf
+    (change,) = compare_runs(runs, never)
+    assert change.is_regression(0.5)
     # a diverged run ends immediately, which must not count as faster
     soon = replace(runs[0].quality, curve=((0.1, 2.3),))
     lost = [replace(run, quality=soon, status="diverged") for run in never[:-1]]
@@ -119,4 +126,4 @@ def test_newly_missed_target_is_a_regression():
 def test_time_per_epoch_is_compared_if_all_miss_the_target():
     (change,) = compare_runs(config_runs(target=1e-9), config_runs(target=1e-9))
     assert not change.to_target
-    assert change.comparison.ratio.value == 1.0
+    assert change.ratio.value == 1.0

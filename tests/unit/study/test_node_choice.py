@@ -78,7 +78,7 @@ def test_the_answer_names_the_form_and_a_comparison_pairs_equal_forms(folders):
     assert "AD-PSGD (one worker per node)" in report.brief(columns=120)
     assert not any(trial.failed for trial in report.studies[0].verified)
     changes = RunComparison.of(*map(read_runs, folders)).changes
-    assert {change.comparison.ratio.value for change in changes} == {1.0}
+    assert {change.ratio.value for change in changes} == {1.0}
     assert {change.after.first.trial.ranks_per_worker for change in changes} == {1}
 
 

@@ -52,7 +52,7 @@ def test_archived_runs_round_trip_without_duplicates(two_commit_archive, tmp_pat
     (change,) = compare_runs(
         archive.read_archive(two_commit_archive, ["a" * 7]).runs, last.runs
     )
-    assert change.comparison == direct.comparison
+    assert change.ratio == direct.ratio
     assert change.to_target
     assert change.significance is direct.significance
 

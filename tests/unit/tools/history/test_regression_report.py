@@ -89,10 +89,10 @@ def test_fail_above_fails_on_a_significant_regression(tmp_path, compare):
 
 @pytest.mark.slow
 def test_fail_above_is_rejected_with_too_few_repeats(tmp_path, compare):
-    few = save_study(tmp_path / "old", kinds=["allreduce"], repeats=5)
+    few = save_study(tmp_path / "old", kinds=["allreduce"], repeats=1)
     code, _, output = compare(few, few, "--fail-above", "5%")
     assert code == 2
-    assert "--fail-above could never fail: with 5 repeats of 1 configuration" in output
-    assert output.endswith("set study.repeats to at least 6\n")
+    assert "--fail-above could never fail: one repeat gives no interval" in output
+    assert output.endswith("set study.repeats to 3 or more\n")
     with pytest.raises(SystemExit, match="2"):
         compare(few, few, "--fail-above", "0.05")

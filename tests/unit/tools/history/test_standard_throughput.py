@@ -20,7 +20,7 @@ def test_machines_with_different_ranks_per_node_are_paired_by_nodes(tmp_path):
     comparison = RunComparison.of(one, eight)
     changes = {c.after.first.trial.slowdown: c for c in comparison.changes}
     assert len(changes) == 3
-    assert changes["none"].comparison.ratio.value == pytest.approx(1 / 8, rel=0.05)
+    assert changes["none"].ratio.value == pytest.approx(1 / 8, rel=0.05)
     lines = [line.split() for line in comparison.terminal(columns=200).split("\n")]
     assert lines[1][0] == "nodes"
     assert lines[2][:3] == ["samples/s", "samples/s", "time"]
