@@ -14,7 +14,8 @@ Each weight tensor is a separate matrix, as in the paper. Biases, and weights wh
 factors would be no smaller, are sent uncompressed in the all-reduce of P. A model
 without matrices is folded into one square matrix, as in PyTorch's batched PowerSGD.
 PyTorch computes e_i against P Q^T. That gives the same sum of all e_i and the same x,
-but on non-IID data each e_i grows without bound.
+but on non-IID data each e_i grows without bound. With `start`, this is therefore the
+training of DDP's ``powerSGD_hook`` with ``min_compression_rate=1``.
 
 Traffic      two all-reduces in every step, of r times the rows and r times the columns
              of all matrices
@@ -83,6 +84,7 @@ def default_by_layer(worker: Worker) -> bool:
         models_sent=(0.0, 4.0),  # worst case: 2 model elements, 4 per factor
         traffic="all-reduce",
         all_reduced=1.0,
+        warm_up=lambda setup: setup.settings.get("start", 0),
         bound=lower_bound,
         rule=2,
         earlier_rules={1: {"by_layer": False}},
@@ -97,6 +99,7 @@ def powersgd(
     r: SmallPositiveInt = 4,
     by_layer: bool | None = None,
     buckets: NonNegativeInt = 0,
+    start: NonNegativeInt = 0,
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -114,19 +117,32 @@ def powersgd(
     buckets : int
         If positive, the layers are averaged during the backward pass, with the same
         updates. The buckets halve in size, down to the model's divided by this number.
+    start : int
+        Steps of uncompressed all-reduce before the compression starts. PyTorch's hook
+        needs at least 2.
     """
     g, fabric = np.zeros_like(x), worker.fabric
     layered = default_by_layer(worker) if by_layer is None else by_layer
     parameters = worker.shapes if layered else ()
+
+    def start_uncompressed() -> Steps:
+        for _ in range(worker.state.step, start):
+            yield x
+            worker.gradient(x, out=g)
+            fabric.average(g)
+            worker.update(x, g)
+
     if buckets:
         factors = LowRankFactors(fabric, g, r, worker.state, parameters)
         with low_rank_buckets(fabric, g, factors, buckets) as averaging:
+            yield from start_uncompressed()
             while True:
                 yield x
                 with averaging as ready:
                     worker.gradient(x, out=g, ready=ready)
                 worker.update(x, g)
     mean = LowRankAllReduce(fabric, g, r, worker.state, parameters)
+    yield from start_uncompressed()
     while True:
         yield x
         worker.gradient(x, out=g)

@@ -1,4 +1,8 @@
-"""Low-rank all-reduce with error feedback, for PowerSGD."""
+"""Low-rank all-reduce with error feedback, for PowerSGD.
+
+The matrices and their products stay on the device of the gradient. Only the factors are
+copied to the host, where they are averaged and orthonormalized.
+"""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -9,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dsgd_bench.arrays import Array, copy, on_gpu
+from dsgd_bench.arrays.layers import matmul
 from dsgd_bench.arrays.rng import generator
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.fabric.base import Fabric
@@ -41,44 +46,62 @@ class LayerGroup:
     part : slice
         The layers' position in the model.
     p, q : array
-        The layers' factors as two flat vectors, to be averaged over all ranks.
+        The layers' factors as two flat host vectors, to be averaged over all ranks.
     """
 
     def __init__(
-        self, part: slice, flat: FactorBuffers, layers: Sequence[FactorBuffers]
+        self,
+        part: slice,
+        flat: FactorBuffers,
+        layers: Sequence[FactorBuffers],
+        p: Array,
+        q: Array,
     ) -> None:
-        self.part, self._residual, self.p, self.q = part, flat.residual, flat.p, flat.q
+        self.part, self.p, self.q, self._flat = part, p, q, flat
         self._matrices = [layer for layer in layers if layer.residual.ndim == 2]
         self._vectors = [layer for layer in layers if layer.residual.ndim == 1]
         self._p_by_shape: dict[Shape, list[Array]] = {}
-        for layer in self._matrices:
-            self._p_by_shape.setdefault(layer.p.shape, []).append(layer.p)
+        for own in _split(p, [layer.p.shape for layer in layers]):
+            if own.ndim == 2:
+                self._p_by_shape.setdefault(own.shape, []).append(own)
 
     def compute_p(self, values: Array) -> None:
         """Add the layers' `values` to the residual, and compute this rank's P."""
-        self._residual[: values.size] += values
+        _transfer(self.q, self._flat.q)
+        total = self._flat.residual[: values.size]
+        total += values
         for residual, _, p, q in self._matrices:
-            np.matmul(residual, q, out=p)
+            matmul(residual, q, p)
         for residual, _, p, _ in self._vectors:
             p[:] = residual
             residual.fill(0.0)
+        _transfer(self._flat.p, self.p)
 
     def compute_q(self) -> None:
         """Orthonormalize the mean P, and compute this rank's Q and its residual."""
         for same in self._p_by_shape.values():  # a call costs more than a small QR
             for p, basis in zip(same, np.linalg.qr(np.stack(same))[0], strict=True):
                 p[:] = basis
+        _transfer(self.p, self._flat.p)
         for residual, mean, p, q in self._matrices:
-            np.matmul(residual.T, p, out=q)
-            np.matmul(p, q.T, out=mean)
+            matmul(residual.T, p, q)
+            matmul(p, q.T, mean)
             np.subtract(residual, mean, out=residual)
+        _transfer(self._flat.q, self.q)
 
     def reconstruct(self) -> None:
         """Compute the mean from the averaged factors."""
+        _transfer(self.q, self._flat.q)
         for _, mean, p, q in self._matrices:
-            np.matmul(p, q.T, out=mean)
+            matmul(p, q.T, mean)
         for _, mean, p, _ in self._vectors:
             mean[:] = p
+
+
+def _transfer(factors: Array, out: Array) -> None:
+    """Copy factors to or from a GPU; without one, both arrays are the same memory."""
+    if factors.size and (on_gpu(factors) or on_gpu(out)):
+        copy(factors, out)
 
 
 class LowRankFactors:
@@ -87,7 +110,8 @@ class LowRankFactors:
     Attributes
     ----------
     residual, mean, p, q : array
-        The arrays of `FactorBuffers` for all layers, each as one flat host vector.
+        The arrays of `FactorBuffers` for all layers, each as one flat vector. The
+        factors are on the host, and the others on the device of the model.
     has_matrices : bool
         Whether any layer is factorized.
     growth : float
@@ -103,7 +127,6 @@ class LowRankFactors:
         parameters: Sequence[Shape] = (),
     ) -> None:
         dtype = like.dtype
-        self._host = np.full(like.size, 0, dtype) if on_gpu(like) else None
         shapes = (
             _layer_shapes(parameters, columns)
             if parameters
@@ -113,7 +136,7 @@ class LowRankFactors:
             *(_factor_shapes(shape, columns) for shape in shapes), strict=True
         )
         self.residual = state.keep_numbered(
-            "lost", np.full(_total_size(shapes), 0, dtype)
+            "lost", np.zeros_like(like, shape=(_total_size(shapes),))
         )
         product = np.zeros_like(self.residual)
         self.mean = product[: like.size]
@@ -123,7 +146,11 @@ class LowRankFactors:
         # Q must be identical on all ranks, or the products could not be averaged
         self.q[:] = generator(0, "low rank").standard_normal(self.q.size)
         state.keep_numbered("right factor", self.q, portable=True)
-        self._flat = self.residual, product, self.p, self.q
+        p, q = (
+            np.zeros_like(like, shape=x.shape) if on_gpu(like) else x
+            for x in (self.p, self.q)
+        )
+        self._flat = self.residual, product, p, q
         layouts = shapes, shapes, left, right
         self._offsets = [list(accumulate(map(prod, x), initial=0)) for x in layouts]
         views = zip(*map(_split, self._flat, layouts), strict=True)
@@ -140,14 +167,8 @@ class LowRankFactors:
     def _group(self, first: int, last: int) -> LayerGroup:
         parts = [slice(offsets[first], offsets[last]) for offsets in self._offsets]
         flat = (x[part] for x, part in zip(self._flat, parts, strict=True))
-        return LayerGroup(parts[0], FactorBuffers(*flat), self._layers[first:last])
-
-    def on_host(self, x: Array, part: slice) -> Array:
-        """Return a part of `x`, or a copy of it if `x` is on a GPU."""
-        if self._host is None:
-            return x[part]
-        copy(x[part], self._host[part])
-        return self._host[part]
+        layers, p, q = self._layers[first:last], self.p[parts[2]], self.q[parts[3]]
+        return LayerGroup(parts[0], FactorBuffers(*flat), layers, p, q)
 
 
 class LowRankAllReduce:
@@ -160,7 +181,7 @@ class LowRankAllReduce:
     fabric : Fabric
         This rank's fabric.
     like : array of shape (dim,)
-        Template for length and dtype. GPU vectors are factorized on the host.
+        Template for length, dtype and device.
     columns : int
         Number of columns of the factors P and Q: the rank r of the approximation.
     state : CheckpointState
@@ -187,7 +208,7 @@ class LowRankAllReduce:
         """Replace `x` by a low-rank approximation of its mean over all ranks."""
         fabric, factors, layers = self._fabric, self._factors, self._layers
         with fabric.ledger.updating:
-            layers.compute_p(factors.on_host(x, layers.part))
+            layers.compute_p(x)
         with fabric.ledger.traffic.growing(factors.growth):
             fabric.average(factors.p)
         with fabric.ledger.updating:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import numpy as np
 
-from dsgd_bench.arrays import Array, copy
+from dsgd_bench.arrays import Array, copy, finish
 from dsgd_bench.arrays.updates import pairwise_sum
 from dsgd_bench.exchanges.collective.bucketed_allreduce import (
     GradientBuckets,
@@ -96,7 +96,7 @@ class _LowRankBuckets(GradientBuckets):
         super().__init__(x, (factors.residual, factors.q))
         self._fabric, self._factors, self._groups = fabric, factors, groups
         self._helper, self._mutex = helper, fabric.mutex()
-        self._queue: deque[tuple[LayerGroup, Array]] = deque()
+        self._queue: deque[LayerGroup] = deque()
         self._is_working, self._unstarted = False, len(groups)
 
     def _start_buckets(self, *, is_last: bool) -> None:  # noqa: ARG002
@@ -105,9 +105,9 @@ class _LowRankBuckets(GradientBuckets):
             if group.part.start < self.ready_from:
                 return
             self._unstarted, self._started_from = self._unstarted - 1, group.part.start
-            values = self._factors.on_host(self._x, group.part)
+            finish(self._x)  # the helper thread has its own stream
             with self._mutex:
-                self._queue.append((group, values))
+                self._queue.append(group)
                 was_working, self._is_working = self._is_working, True
             if not was_working:
                 self._helper.thread.begin(self._average_queue)
@@ -115,16 +115,15 @@ class _LowRankBuckets(GradientBuckets):
     def _average_queue(self, timers: CategoryTimers) -> None:
         started = self._fabric.now()
         with np.errstate(all="ignore"):  # divergence shows in the loss
-            while bucket := self._take_bucket():
-                group, values = bucket
-                group.compute_p(values)
+            while group := self._take_bucket():
+                group.compute_p(self._x[group.part])
                 self._helper.average(group.p)
                 group.compute_q()
                 self._helper.average(group.q)
                 group.reconstruct()
         timers.transfer += self._fabric.now() - started
 
-    def _take_bucket(self) -> tuple[LayerGroup, Array] | None:
+    def _take_bucket(self) -> LayerGroup | None:
         with self._mutex:
             self._is_working = bool(self._queue)
             return self._queue.popleft() if self._queue else None

@@ -129,6 +129,18 @@ def test_by_layer_compresses_each_weight_separately(
             np.testing.assert_allclose(record.models[step + 1], x, rtol=0, atol=1e-13)
 
 
+@pytest.mark.parametrize("buckets", [0, 2])
+def test_compression_starts_after_plain_steps_also_in_a_resumed_run(buckets) -> None:
+    settings = {"start": 3, "buckets": buckets}
+    whole = run_shaped(SHAPES, 5, **settings)
+    for step in range(5):
+        mean = np.mean([record.gradients[step] for record in whole], axis=0)
+        plain = whole[0].models[step] - 0.1 * mean
+        assert np.allclose(whole[0].models[step + 1], plain) == (step < 3)
+    resumed = run_shaped(SHAPES, 5, run_shaped(SHAPES, 2, **settings), **settings)
+    np.testing.assert_array_equal(resumed[0].final, whole[0].final)
+
+
 def test_by_layer_sends_factors_and_small_tensors(world: Ranks) -> None:
     """With r = 2: factors of 2 (6 + 5) and 2 (3 + 8), and 5 + 4 + 1 uncompressed."""
     for record in by_layer(world, world.max_ranks, 2):

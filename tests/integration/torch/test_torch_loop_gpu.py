@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(660)]
 
 CHECKS = (
     "synchronous_algorithms_equal_the_cpu",
+    "powersgd_copies_only_its_factors_to_the_host",
     "asynchronous_algorithms_run",
     "sixteen_bits_travel_with_and_without_nccl",
     "sixteen_bit_osgp_is_exact_on_gpus",

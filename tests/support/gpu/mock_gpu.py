@@ -114,6 +114,10 @@ class Vector(NDArrayOperatorsMixin):
     def data(self) -> Any:
         return types.SimpleNamespace(ptr=self.values.ctypes.data)
 
+    @property
+    def T(self) -> "Vector":  # noqa: N802 (NumPy's name)
+        return Vector(self.values.T)
+
     def get(self) -> NDArray[Any]:
         finish()
         return self.values.copy()
@@ -434,6 +438,9 @@ def install() -> None:
     )
     names = "Gpu SideStream finish record_work copy start_copy copy_from_host"
     cuda.cupy_version = lambda: "14.2.0"
+    cuda.blas = lambda: types.SimpleNamespace(
+        matmul=lambda a, b, out, _: np.matmul(a, b, out=out)
+    )
     for name in names.split():
         setattr(cuda, name, globals()[name])
     setattr(cuda, "kernels", Kernels)  # noqa: B010 (mypy knows no such attribute)

@@ -51,6 +51,27 @@ def synchronous_algorithms_equal_the_cpu(first=0):
         np.testing.assert_allclose(on_gpu, on_cpu, rtol=0, atol=1e-9, err_msg=name)
 
 
+def powersgd_copies_only_its_factors_to_the_host():
+    width, r = 128, 2
+    factor_bytes = 4 * 3 * (2 * r * width + width)  # P, Q and the bias of each layer
+    for options in {}, {"overlap_backward": True}:
+        model = torch.nn.Sequential(*[torch.nn.Linear(width, width) for _ in range(3)])
+        inner = torch.optim.SGD(model.cuda().parameters(), lr=0.01, fused=True)
+        batch = torch.randn(4, width).cuda()
+        with DistributedOptimizer(
+            model, inner, "powersgd", r=r, start=2, **options
+        ) as optimizer:
+            for _ in range(4):
+                with gpus.measure() as usage:
+                    optimizer.zero_grad()
+                    model(batch).square().mean().backward()
+                    optimizer.step()
+        # The factors go down and up, and Q goes up once more; the model has 25 times
+        # their bytes.
+        if gpus.IS_EMULATED:
+            assert 2 * factor_bytes <= usage.bus_bytes < 3 * factor_bytes, usage
+
+
 def asynchronous_algorithms_run():
     for name in sweep(ASYNCHRONOUS):
         assert np.isfinite(train_on("cuda", name, {})).all(), name
