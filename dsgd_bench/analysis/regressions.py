@@ -16,6 +16,7 @@ from dsgd_bench.analysis.aggregation import (
     pair_by_repeat,
     seconds_per_epoch,
 )
+from dsgd_bench.analysis.legacy_runs import lacks_sustained_time
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import compare_pairs
@@ -36,7 +37,7 @@ class TimeChange:
     Attributes
     ----------
     before, after : RunGroup
-        The earlier and the later runs.
+        The earlier and the later runs, at the first crossing if some have only that.
     to_target : bool
         True if times to target are compared, False if times per epoch are.
     ratio : Estimate or None
@@ -47,6 +48,11 @@ class TimeChange:
     after: RunGroup
     to_target: bool
     ratio: Estimate | None
+
+    @property
+    def is_at_first_crossing(self) -> bool:
+        """Whether the ratio is that of the first crossings of the target."""
+        return self.to_target and any(map(lacks_sustained_time, self.after.runs))
 
     @property
     def significance(self) -> Significance:
@@ -91,7 +97,10 @@ def start_time(run: RunMetrics) -> str:
 def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChange]:
     """Compare (before, after) pairs of groups, with intervals that hold together."""
     changes = []
-    for before, after in pairs:
+    for pair in pairs:
+        before, after = pair
+        if any(map(lacks_sustained_time, (*before.runs, *after.runs))):
+            before, after = before.at_first_crossing(), after.at_first_crossing()
         to_target = _has_time_to_target(before, after)
         time = censored_time_to_target if to_target else seconds_per_epoch
         paired = compare_pairs(pair_by_repeat(after.runs, before.runs, time))

@@ -35,6 +35,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report.provenance import flatten_provenance
 from dsgd_bench.spec import source_store
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
+from dsgd_bench.spec.cell import Role
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY, PublishingPolicy
 from dsgd_bench.tools.history import measurement_columns
@@ -54,7 +55,8 @@ The earlier versions differ from later ones as follows:
     6  a second run of the same seed counts as a repeat
     7  trials do not store the names of their conditions
     8  as version 7
-    9  hosts always have their names, and trials the source code of their plug-ins
+    9  hosts always have their names, and trials the source code of their plug-ins;
+       no columns from `first_crossing` on, and `time_to_target` is the first crossing
 """
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
@@ -72,7 +74,7 @@ COLUMNS = {
     "fabric": ("TEXT", "`mpi`, or `virtual` for a simulation"),
     "links": ("TEXT", "link bandwidths, if the machine file specifies them"),
     "status": ("TEXT", "how the run ended"),
-    "time_to_target": ("REAL", "seconds, NULL if the target was not reached"),
+    "time_to_target": ("REAL", "seconds, as in the answer; NULL for a miss"),
     "time_per_epoch": ("REAL", "seconds"),
     "ended": ("REAL", "seconds until the last evaluation point"),
     "loss": ("REAL", "final loss of the average model"),
@@ -96,29 +98,29 @@ COLUMNS = {
     "sample_times": ("TEXT", "in a benchmark, each rank's seconds per sample, JSON"),
     "ring_probe": ("TEXT", "rates and round trips in a job's random rings, JSON"),
     "report_settings": ("TEXT", "a benchmark's tokens, optimizer and the like, JSON"),
+    "first_crossing": ("REAL", "seconds until the target was first met"),
+    "crossing": ("TEXT", "`sustained`, or `first` if `time_to_target` is that one"),
+    "role": ("TEXT", "`leader` or `challenger` for a run of a race, or else empty"),
 }
 """Type and meaning of the columns of the table ``run``."""
 
-ADDED_IN_2 = {
+ADDED_COLUMNS = {
     "target_definition": f"'{legacy_runs.LEGACY}'",
     "target_rule": "''",
     "target_gap": "NULL",
     "free_average_time": "NULL",
     "final_all_reduce": "NULL",
-}
-"""The columns that schema 1 lacks, and their SQL values for its runs."""
-
-ADDED_IN_3 = {
     "nodes": "0",
     "samples_per_second": "NULL",
     "work": "'null'",
     **dict.fromkeys(("markers", "disturbance", "link_rates", "variables"), "'null'"),
+    "omitted": "'[]'",
+    **dict.fromkeys(("sample_times", "ring_probe", "report_settings"), "'null'"),
+    "first_crossing": "NULL",
+    "crossing": "'first'",
+    "role": "''",
 }
-"""The same for schema 2."""
-
-ADDED_IN_4 = {"omitted": "'[]'"}
-
-ADDED_IN_5 = dict.fromkeys(("sample_times", "ring_probe", "report_settings"), "'null'")
+"""The columns that earlier archives may lack, and their SQL values for those runs."""
 
 LOCK_TIMEOUT_SECONDS = 10.0
 """Seconds to wait while another process holds the write lock."""
@@ -156,12 +158,15 @@ def add_runs(
             )
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
-        if (schema := _check_schema(connection, path)) < SCHEMA_VERSION:
-            for name, value in _added_since(schema).items():
-                kind, _ = COLUMNS[name]
-                connection.execute(
-                    f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}"
-                )
+        schema = _check_schema(connection, path)
+        for name, value in _find_missing_columns(connection).items():
+            kind, _ = COLUMNS[name]
+            connection.execute(
+                f"ALTER TABLE run ADD COLUMN {name} {kind} DEFAULT {value}"
+            )
+            if name == "first_crossing":
+                connection.execute("UPDATE run SET first_crossing = time_to_target")
+        if schema < SCHEMA_VERSION:
             _filter_earlier_runs(connection, path, policy)
             connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
         return sum(_insert(connection, record, host) for record, host in records)
@@ -221,10 +226,10 @@ def _keep_private_copy(path: Path) -> None:
         source.backup(target)
 
 
-def _added_since(schema: int) -> dict[str, str]:
-    """Return the columns that a schema lacks, and their SQL values for its runs."""
-    added = {2: ADDED_IN_2, 3: ADDED_IN_3, 4: ADDED_IN_4, 5: ADDED_IN_5}.items()
-    return {name: x[name] for version, x in added if version > schema for name in x}
+def _find_missing_columns(connection: sqlite3.Connection) -> dict[str, str]:
+    """Return the `ADDED_COLUMNS` that an archive lacks."""
+    present = {name for _, name, *_ in connection.execute("PRAGMA table_info(run)")}
+    return {name: sql for name, sql in ADDED_COLUMNS.items() if name not in present}
 
 
 def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
@@ -255,7 +260,8 @@ def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
     with _open_for_reading(path) as connection:
         if _is_empty(connection):  # the process that created it was killed
             raise TraceError(_no_match_message(path, selectors, None))
-        added = _added_since(_check_schema(connection, path)).items()
+        _check_schema(connection, path)
+        added = _find_missing_columns(connection).items()
         columns = ", ".join(["*", *(f"{sql} AS {name}" for name, sql in added)])
         connection.row_factory = sqlite3.Row
         connection.create_function("chosen", 3, matches)
@@ -358,6 +364,7 @@ def _records(
             **_target_columns(run),
             **measurement_columns.to_columns(run, policy),
             "omitted": json.dumps(omitted),
+            "role": run.trial.cell.role if run.trial.is_raced else "",
         }
         host = flatten_provenance(run.provenance).get("host.name", "")
         yield {name: _finite_or_null(value) for name, value in record.items()}, host
@@ -366,6 +373,8 @@ def _records(
 def _target_columns(run: RunMetrics) -> dict[str, Any]:
     return {
         "target_definition": legacy_runs.target_definition(run) or "",
+        "first_crossing": run.target.first_crossing.seconds,
+        "crossing": "sustained" if run.target.is_sustained else "first",
         "target_rule": run.target.rule or "",
         "target_gap": run.target.grid_resolution,
         "free_average_time": run.target.free_average,
@@ -393,6 +402,21 @@ def _decode_string_map(text: str) -> dict[str, str]:
     return msgspec.convert(json.loads(text), dict[str, str])
 
 
+def _read_target(record: sqlite3.Row, trial: Trial) -> TargetMetrics:
+    target = TargetMetrics(
+        seconds=record["time_to_target"],
+        resolution=record["target_gap"],
+        rule=record["target_rule"] or None,
+        free_average=record["free_average_time"],
+        all_reduce=record["final_all_reduce"],
+        legacy=trial.measure.has_target
+        and record["target_definition"] != legacy_runs.CAUSAL,
+    )
+    if record["crossing"] != "sustained":
+        return target
+    return replace(target, first=replace(target, seconds=record["first_crossing"]))
+
+
 def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
     """Convert a database record to a `RunMetrics`, like one read from a trace."""
     trial = read_stored_trial(record["trial"])
@@ -400,6 +424,8 @@ def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
     info = trial_info(trial, record["study"], record["links"])
     if config_id := provenance.pop(ORIGINAL_CONFIG_KEY, ""):
         info = replace(info, id=record["id"], config_id=config_id)
+    role = msgspec.convert(record["role"], Role)
+    info = replace(info, cell=msgspec.structs.replace(info.cell, role=role))
     ended, loss = record["ended"], record["loss"]
     run = RunMetrics(
         trial=info,
@@ -408,15 +434,7 @@ def _to_run_metrics(record: sqlite3.Row) -> RunMetrics:
         fabric=record["fabric"],
         provenance=provenance | {"time_utc": record["began"]},
         machine=_decode_string_map(record["machine"]),
-        target=TargetMetrics(
-            seconds=record["time_to_target"],
-            resolution=record["target_gap"],
-            rule=record["target_rule"] or None,
-            free_average=record["free_average_time"],
-            all_reduce=record["final_all_reduce"],
-            legacy=trial.measure.has_target
-            and record["target_definition"] != legacy_runs.CAUSAL,
-        ),
+        target=_read_target(record, trial),
         times=TimingMetrics(per_epoch=record["time_per_epoch"]),
         quality=QualityMetrics(
             loss=loss,

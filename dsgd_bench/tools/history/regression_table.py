@@ -82,11 +82,13 @@ def format_verdict(row: ChangeRow) -> str:
 
 
 def _unit(row: ChangeRow) -> str:
+    if row.change.is_at_first_crossing:
+        return "s to first crossing"
     return "s to target" if row.change.to_target else "s per epoch"
 
 
 def _format_time(change: TimeChange, group: RunGroup) -> str:
-    """Return the median time, with the count of runs at the target if any missed."""
+    """Return the answer's time, with the count of runs at the target if any missed."""
     time = group.time_to_target if change.to_target else group.time_per_epoch
     text = format_number(time.value if time else None)
     if time is not None and time.bound is not None:

@@ -5,7 +5,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
-from msgspec import structs
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import start_time
@@ -83,16 +82,8 @@ class RunSet:
 
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities
-def _without_role(run: RunMetrics) -> RunMetrics:
-    """Return a run as an archive has it, so that both sides show medians."""
-    cell = structs.replace(run.trial.cell, role="")
-    return replace(run, trial=replace(run.trial, cell=cell))
-
-
 def read_runs(folder: Path) -> RunSet:
     """Read every trial under a results folder.
-
-    Times to target are those of the first crossing, which all versions store.
 
     Raises
     ------
@@ -115,7 +106,7 @@ def read_runs(folder: Path) -> RunSet:
         valid = {trial.trial_id for trial in study.verified if not trial.failed}
         completed = [run for run in study.rows if run.status != "crashed"]
         runs += [
-            _without_role(run.at_first_crossing())
+            run
             for run in completed
             if run.trial.id in valid or (run.marked and run.marked.status == DAMAGED)
         ]

@@ -5,6 +5,8 @@ from datetime import datetime
 from math import inf, isfinite
 from typing import TYPE_CHECKING
 
+import numpy as np
+
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_number
 from dsgd_bench.tools.history.trends import ConfigHistory, HistoryEntry
@@ -60,7 +62,14 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     # Missed targets can make an interval unbounded; clip it at the top of the panel.
     above = [min(time.high, top) - time.value for time in times]
     blue, orange = style.BLUE, style.ORANGE
-    axes.errorbar(days, medians, yerr=(below, above), fmt="o-", color=blue, capsize=3)
+    earlier = [entry.is_at_first_crossing for entry in entries]
+    points = np.array([days, medians, below, above])
+    for is_first in sorted(set(earlier)):  # no line joins the two kinds of time
+        x, y, *errors = points[:, np.equal(earlier, is_first)]
+        line, label = ("o:", "first crossing") if is_first else ("o-", "")
+        axes.errorbar(x, y, yerr=errors, fmt=line, color=blue, capsize=3, label=label)
+    if any(earlier):
+        axes.legend(loc="lower left")
     for day, value, entry in zip(days, medians, entries, strict=True):
         if entry.is_significant and entry.change and entry.change.ratio:
             change = entry.change.ratio
