@@ -130,6 +130,7 @@ def describe_site(arguments: argparse.Namespace) -> "Site":
         arguments.gather_places,
         getattr(arguments, "profile", None),
         trains=getattr(arguments, "trains", False),
+        results=getattr(arguments, "results", None),
     )
 
 
@@ -180,16 +181,11 @@ def print_data_assumptions(study: "Study") -> None:
 
 def describe_options(study: "Study") -> Iterator[str]:
     """Yield what was left out, and how options that are easy to mistype were read."""
-    from dsgd_bench.analysis import stand_in
     from dsgd_bench.cli import applied_rates
     from dsgd_bench.config.cells import node_forms, requests
-    from dsgd_bench.config.overrides.model_options import DILUTED
 
     if study.omissions:
         yield requests.describe(study.omissions)
-    diluted = {repr(x.problem): x for x in study.trials if x.problem.kind == DILUTED}
-    if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
-        yield f"digits stand in for {batches}; both must be in samples, or in tokens"
     yield from node_forms.explain_absence(study)
     yield from applied_rates.describe(study)
     yield from _describe_sweeps(study)
@@ -214,7 +210,6 @@ def _describe_sweeps(study: "Study") -> Iterator[str]:
 
 def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:
     """Return warnings about trials that cannot show what they are meant to."""
-    from dsgd_bench.analysis import stand_in
     from dsgd_bench.analysis.mechanism import budget_warning
     from dsgd_bench.cli.failure_advice import rate_warning
     from dsgd_bench.config.naming import label
@@ -227,11 +222,6 @@ def short_budget_warnings(costs: "Sequence[TrialCost]") -> list[str]:
         if not c.trial.is_lengthened
     ]
     messages += (rate_warning(cost.trial, cost.samples) for cost in fixed)
-    messages += (
-        stand_in.describe_limit(cost.trial.flat(), cost.trial.mpi_ranks)
-        for cost in costs
-        if cost.trial.protocol and cost.trial.mpi_ranks > stand_in.MAX_PLAIN_RANKS
-    )
     return list(dict.fromkeys(filter(None, [*messages, *_describe_uncovered(costs)])))
 
 

@@ -1,20 +1,18 @@
 """The lines on the cost of a sweep, from the forecast of its plan."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from dsgd_bench.batch.slurm import gpus
 from dsgd_bench.cli.console import format_duration
 from dsgd_bench.cli.job_costs import format_hours
-from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts, TimedRun
 from dsgd_bench.study.experiments import is_workload, read_experiment
-from dsgd_bench.study.forecast import Forecast, forecast_batches
+from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.sweep.plan import has_one_batch
 from dsgd_bench.sweep.race import MIN_SEEDS
 from dsgd_bench.sweep.stages import Purpose
@@ -87,44 +85,6 @@ def summarize(
             "machine file"
         )
     return Summary(lines, duration, forecast.answer)
-
-
-def announce(
-    study: Study,
-    machine: Machine,
-    results: Path,
-    *,
-    confirms: bool,
-    processes: int = 1,
-) -> None:
-    """Print the duration of a plan of several batches, unless all have finished."""
-    if has_one_batch(read_experiment(study, confirms=confirms)):
-        return
-    with suppress(Exception):  # the runs report a fault of the user's code or results
-        forecast = forecast_batches(study, machine, results, confirms=confirms)
-        if duration := describe_duration(forecast, study, machine, processes):
-            printing.print_stderr(f"The sweep takes about {duration}.")
-
-
-def describe_duration(
-    forecast: Forecast, study: Study, machine: Machine, processes: int = 1
-) -> str:
-    """Return the range of a forecast's durations; "" if it is zero or unknown."""
-    if not forecast.steady:
-        return ""
-    costs, is_simulated = RunCosts(study, machine), study.trials[0].network is not None
-    totals = []
-    for batches in forecast.steady, forecast.noisy:
-        if is_simulated:
-            totals.append(costs.time_simulation(batches, processes) or 0.0)
-        else:
-            totals.append(_add_seconds(costs.time_on_mpi(batches)))
-    if not all(totals):
-        return ""
-    text = " to ".join(dict.fromkeys(map(format_roughly, sorted(totals))))
-    if not (is_simulated or costs.find_gradient_seconds()):
-        text += f", if a gradient takes {1000 * ASSUMED_SECONDS:g} ms"
-    return text
 
 
 def uses_gpus(study: Study, machine: Machine) -> bool:

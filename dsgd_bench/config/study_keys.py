@@ -77,6 +77,7 @@ STUDY_TABLE_KEYS: Keys = {
     "repeats": (RepeatCount, 1),
     "seed": (FirstSeed, 0),
     "zip": (tuple[tuple[str, ...], ...], ()),
+    "load_all_sizes": (bool | None, None),
 }
 """Keys of [study]."""
 
@@ -100,6 +101,9 @@ KEY_DESCRIPTIONS = {
     "are given. Fewer ranks get a proportionally lower rate, unless "
     "`optimizer.reference_batch` is set. More ranks get proportionally more epochs, "
     "samples or tokens.",
+    "study.load_all_sizes": "Whether `[large_messages]` runs at every size, and "
+    "probes choose the forms for large messages. By default, that holds if the sizes "
+    "have several numbers of nodes, which a simulation must give as `nodes`.",
     "study.budget": "Limits on a trial's length, of which at least one is required. "
     "The trial ends at the first limit reached. An override replaces the whole budget "
     "of a shipped study, and only the named limits of your own.",

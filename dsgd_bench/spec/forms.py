@@ -36,7 +36,8 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         samples or tokens. A searched budget does not grow.
     probe : bool
         Whether probes of a few steps choose each row's accumulation and number format
-        with large messages, so that the other forms are not trained.
+        with large messages, so that the other forms are not trained. `contenders` and
+        ``study.load_all_sizes`` imply it.
     large_problem : bool
         Like `large_model`, but the algorithms also run without these forms, and probes
         decide which of them train. Commands set it if the model may load the links.
@@ -68,7 +69,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):
-    """The table ``[large_messages]``: further conditions at the largest size.
+    """The table ``[large_messages]``: further conditions that load the links.
 
     Attributes
     ----------

@@ -2,18 +2,22 @@
 
 import math
 from collections.abc import Hashable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.cells.protocols import DILUTED
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.io import printing
+from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ScheduleSpec, Study, Trial
 from dsgd_bench.study import transfer_time
-from dsgd_bench.study.batch_costs import RunCosts
+from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts
 from dsgd_bench.study.driver import without_models
 from dsgd_bench.study.durations import STOPPED_BUDGET
 from dsgd_bench.study.experiments import read_experiment
@@ -94,6 +98,45 @@ def forecast_batches(
     noisy = _Rehearsal(NOISY, costs, folder)
     noisy.drive(experiment)
     return Forecast(steady.due, noisy.due, answer)
+
+
+def announce_duration(
+    study: Study,
+    machine: Machine,
+    results: Path,
+    *,
+    confirms: bool,
+    processes: int = 1,
+) -> None:
+    """Print the remaining duration of several batches, or of the diluted digits."""
+    experiment = read_experiment(study, confirms=confirms)
+    if plan.has_one_batch(experiment) and study.trials[0].protocol != DILUTED.version:
+        return
+    with suppress(Exception):  # the runs report a fault of the user's code or results
+        forecast = forecast_batches(study, machine, results, confirms=confirms)
+        if duration := describe_duration(forecast, study, machine, processes):
+            printing.print_stderr(f"The sweep takes about {duration}.")
+
+
+def describe_duration(
+    forecast: Forecast, study: Study, machine: Machine, processes: int = 1
+) -> str:
+    """Return the range of a forecast's durations; "" if it is zero or unknown."""
+    if not forecast.steady:
+        return ""
+    costs, is_simulated = RunCosts(study, machine), study.trials[0].network is not None
+    totals = []
+    for batches in forecast.steady, forecast.noisy:
+        if is_simulated:
+            totals.append(costs.time_simulation(batches, processes) or 0.0)
+        else:
+            totals.append(sum(x.duration.total for x in costs.time_on_mpi(batches)))
+    if not all(totals):
+        return ""
+    text = " to ".join(dict.fromkeys(map(format_roughly, sorted(totals))))
+    if not (is_simulated or costs.find_gradient_seconds()):
+        text += f", if a gradient takes {1000 * ASSUMED_SECONDS:g} ms"
+    return text
 
 
 class _Rehearsal:

@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import structs
 
-from dsgd_bench.config import read_study, shipped, sweep
+from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, requests, throttle
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.workload_settings import names_workload
@@ -17,7 +17,7 @@ from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import DEFAULT_PRESET
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     allocation,
     batch_fit,
@@ -25,6 +25,7 @@ from dsgd_bench.study import (
     optimizer_fit,
     problem_cache,
     requested_gpus,
+    scaling_fit,
     size_fit,
 )
 
@@ -48,6 +49,8 @@ class Site:
         The preset or machine profile of a simulated network.
     trains : bool
         Whether the command runs or submits the study, unlike ``plan`` or ``status``.
+    results : Path or None
+        The parent of the study's results folder, if the command has one.
     """
 
     machine: Machine
@@ -57,6 +60,7 @@ class Site:
     gather_places: Callable[[], Sequence[LocalPlacement]] = tuple
     profile: str | None = None
     trains: bool = True
+    results: Path | None = None
 
 
 def prepare_study(
@@ -66,7 +70,7 @@ def prepare_study(
     fits_job: bool = False,
     fits_hardware: bool = True,
 ) -> Study:
-    """Return a study with its sizes, device, forms, throttle and targets.
+    """Return a study with its sizes, model, device, forms, throttle and targets.
 
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
@@ -80,6 +84,8 @@ def prepare_study(
     """
     problem_cache.forget()
     machine, is_measured = site.machine, site.nodes_of != "network"
+    # Before any size is skipped, so that a larger job resumes the same trials.
+    study = _fit_critical_batch(study, site)
     if fits_job:
         study = _skip_oversized(study, site)
     if site.nodes_of == "job":
@@ -96,6 +102,8 @@ def prepare_study(
             study = allocation.fit_groups(study, machine)
     if fits_hardware:
         study = _keep_contenders_size(study)
+    if _varies_nodes(study, site):
+        study = scaling_fit.load_all_sizes(study)
     study = _fit_to_problem(study, site)
     if is_measured:
         study = requested_gpus.use_job_gpus(study, machine)
@@ -109,6 +117,48 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
         limit = _find_gpu_limit(study, site, site.machine)
         if sharing := size_fit.describe_sharing(study, limit):
             _announce(f"warning: {sharing}")
+
+
+def _fit_critical_batch(study: Study, site: Site) -> Study:
+    if site.nodes_of == "network" and nodes.is_sized_by_nodes(study):
+        study = networks.with_nodes_of(study, site.profile)
+    fitted = scaling_fit.with_critical_batch(study)
+    if fitted is not study:
+        _announce(scaling_fit.ASSUMPTION)
+    elif note := scaling_fit.describe_written(study):
+        _announce(note)
+    if site.results and not environment.launcher_rank():
+        folder, is_simulated = site.results / study.name, site.nodes_of == "network"
+        if note := scaling_fit.describe_earlier_sizes(
+            fitted, folder, is_simulated=is_simulated
+        ):
+            _announce(note)
+    return fitted
+
+
+def _varies_nodes(study: Study, site: Site) -> bool:
+    """Return whether the sizes have several numbers of nodes, real or simulated."""
+    if not study.tables:
+        return False
+    # Some conditions have trials only at the largest size.
+    trials = [*study.trials, *(trial for trial, _ in study.excluded)]
+    sizes = {(trial.mpi_ranks, trial.planned_nodes): trial for trial in trials}
+    if "nodes" in study.tables["study"]:
+        return len({count for _, count in sizes}) > 1
+    if site.nodes_of == "network":
+        return False
+    return len({_count_nodes(trial, site) for trial in sizes.values()} - {0}) > 1
+
+
+def _count_nodes(trial: Trial, site: Site) -> int:
+    """Return the nodes on which a number of ranks will run; 0 if they are unknown."""
+    machine = site.machine
+    if site.rank_nodes:
+        return len(set(site.rank_nodes[: trial.mpi_ranks]))
+    is_new_job = site.nodes_of == "machine" or not allocation.batch_allocation(machine)
+    if machine.slurm and is_new_job:
+        return len(nodes.NodeLayout(machine.node_sizes).distribute(trial))
+    return allocation.count_planned_nodes(trial, machine)
 
 
 def _fit_to_problem(study: Study, site: Site) -> Study:
@@ -134,8 +184,8 @@ def _skip_oversized(study: Study, site: Site) -> Study:
     # Some conditions have trials only at the largest size.
     trials = [*study.trials, *(trial for trial, _ in study.excluded)]
     if "nodes" in table:
-        nodes = set(site.rank_nodes) or allocation.batch_allocation(site.machine)
-        unit, available = "node", len(nodes)
+        hosts = set(site.rank_nodes) or allocation.batch_allocation(site.machine)
+        unit, available = "node", len(hosts)
         sizes = sorted({trial.nodes for trial in trials})
     else:
         # Unlike srun, mpiexec can start more ranks than a batch job has tasks.

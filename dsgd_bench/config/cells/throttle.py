@@ -17,6 +17,7 @@ def with_throttle(
 ) -> Study:
     """Return a study whose large messages are throttled if they cross no network.
 
+    The largest size decides, so that all sizes have the same condition.
     Inside an MPI job, `rank_nodes` has the node of each rank.
     """
     options = conditions.read_options(study.tables)
@@ -25,7 +26,8 @@ def with_throttle(
     large = list(filter(_follows_hosts, study.trials))
     if not large or large[0].network:
         return study
-    if not _has_one_host(large[0], study, machine, rank_nodes):
+    largest = max(large, key=lambda trial: trial.mpi_ranks)
+    if not _has_one_host(largest, study, machine, rank_nodes):
         return study
     throttled = read_study(study, {"large_messages.throttled": True})
     # The caller may have selected or changed trials.

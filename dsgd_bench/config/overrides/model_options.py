@@ -71,7 +71,7 @@ def describe_model(
     if "--batch" in flags:
         keys.add(batch_key)
         problem_keys = {key for key in keys if key.startswith("problem")}
-        if problem_keys == {"problem.batch"} and _is_plain_sweep(tables):
+        if problem_keys == {"problem.batch"} and is_plain_sweep(tables):
             notes.append(
                 "--batch is the digits' own: for your model's, add --critical-batch"
             )
@@ -137,7 +137,7 @@ def _imply_flags(tables: Table, keys: Collection[str]) -> set[str]:
     flags: set[str] = set()
     if "problem.kind" in keys:
         return flags
-    if "problem.critical_batch" in keys and _is_plain_sweep(tables):
+    if "problem.critical_batch" in keys and is_plain_sweep(tables):
         flags.add("--critical-batch")
     kind = _read_section(tables, "problem").get("kind")
     if "problem.workload" in keys and kind != "torch" and kind in list(PROBLEMS):
@@ -173,7 +173,7 @@ def _check_critical_batch(tables: Table, flags: Collection[str], name: str) -> N
         )
 
 
-def _is_plain_sweep(tables: Table) -> bool:
+def is_plain_sweep(tables: Table) -> bool:
     """Return whether a study has the protocol and the digits of the shipped sweep."""
     has_protocol = _read_section(tables, "tune").get("reuse") == protocols.SHIPPED.name
     return has_protocol and _has_digits(_read_section(tables, "problem"))

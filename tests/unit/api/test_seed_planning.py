@@ -93,3 +93,27 @@ def test_skewed_shards_and_outer_steps_take_no_shortcut(finished):
     assert (skewed.ranks, skewed.problem.shards) == (trial.ranks, problem.shards)
     diloco = structs.replace(trial, algorithm=AlgorithmSpec("diloco"))
     assert "outer steps" in stacked_seeds.find_obstacle(diloco)
+
+
+def test_all_node_counts_get_seeds_but_the_smaller_wait_if_time_is_short(
+    simulate, tmp_path, monkeypatch
+):
+    stragglers = "slowdown={kind='constant',ranks=[0],factor=[1.01,1.02]}"
+    rows = "algorithm.kind=allreduce,sgp"
+    study = db.read_study("sweep", ["study.nodes=2,3", rows, stragglers, *CHANGES[-3:]])
+    monkeypatch.setattr(simulated_seeds.crossover, "list_size_scans", lambda _: [])
+    monkeypatch.setattr(
+        stacked_seeds, "estimate_seconds", lambda x, _: 1e6 if x.ranks == 2 else 1.0
+    )
+    db.simulate(study, results=tmp_path, progress=False)
+
+    def list_deferred():
+        runs = read_report(tmp_path / "sweep").studies[0].rows
+        records = [(x.trial.ranks, x.seed_record) for x in runs if x.seed_record]
+        assert {ranks for ranks, _ in records} == {2, 3}
+        return {ranks for ranks, record in records if record.is_deferred}
+
+    assert list_deferred() == {2}
+    monkeypatch.setattr(stacked_seeds, "estimate_seconds", lambda *_: 1.0)
+    simulated_seeds.simulate_after_study(study, tmp_path / "sweep", silent=True)
+    assert not list_deferred()

@@ -1,4 +1,4 @@
-"""``--critical-batch`` in a sweep, and the warning without it."""
+"""``--critical-batch`` in a sweep."""
 
 import pytest
 
@@ -40,7 +40,6 @@ def test_several_critical_batches_are_swept_and_stated_in_ranks(first, capsys):
     for _ in range(2):
         study = study_input.read_named_study(arguments)
     assert {x.problem.settings["critical_batch"] for x in study.trials} == {640, 1280}
-    study_input.print_data_assumptions(study)
     assert "(20 ranks) or 1,280 at 32 per rank (40 ranks)" in capsys.readouterr().err
 
 
@@ -75,15 +74,6 @@ def test_batch_of_the_plain_digits_gets_a_note(words, is_noted, capsys):
 def test_unsuitable_study_or_option_is_rejected(words, message):
     with pytest.raises(ConfigError, match=message):
         study_input.read_named_study(parse("plan", *words))
-
-
-@pytest.mark.parametrize(
-    ("ranks", "model", "warns"), [(16, (), False), (17, (), True), (17, MODEL, False)]
-)
-def test_plain_digits_get_a_warning_above_16_ranks(ranks, model, warns, capsys):
-    arguments = parse("plan", "sweep", *SMALL, f"--set=study.ranks=2,{ranks}", *model)
-    study_input.read_study_and_machine(arguments, warn=True)
-    assert capsys.readouterr().err.count("--critical-batch and --batch") == warns
 
 
 @pytest.mark.parametrize("is_mapping", [False, True])

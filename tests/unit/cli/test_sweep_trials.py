@@ -15,7 +15,7 @@ from dsgd_bench.config.identity import trial_id
 
 PINNED = {
     "": (83, 0xAAE341AA),
-    "--nodes=3,32 --slowdowns=none,1.5x,12x,delays": (43, 0x463355DB),
+    "--nodes=3,32 --slowdowns=none,1.5x,12x,delays": (41, 0x696AD447),
     "--nodes=5 --algorithms=DASGD,sgp --slowdowns=large-messages,1Gbit": (
         19,
         0x4002862B,

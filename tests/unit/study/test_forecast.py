@@ -14,7 +14,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import batch_costs, driver, durations, forecast, places, plan
-from dsgd_bench.study.forecast import forecast_batches
+from dsgd_bench.study.forecast import announce_duration, forecast_batches
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.sweep.race import MAX_TRAININGS, MIN_SEEDS
 from dsgd_bench.sweep.stages import Purpose, Run
@@ -149,7 +149,7 @@ def test_a_dry_run_prints_the_range_of_the_cpu_time(capsys):
 def test_a_finished_plan_is_neither_estimated_nor_announced(tmp_path, capsys):
     changes = [*DIGITS, "forms.contenders=true", "study.budget.steps=5"]
     study = networks.with_simulated_network(read_study("sweep", changes))
-    sweep_costs.announce(study, Machine(), tmp_path, confirms=False)
+    announce_duration(study, Machine(), tmp_path, confirms=False)
     assert capsys.readouterr().err.startswith("The sweep takes about ")
 
     with places.in_simulator(study, SilentDisplay(), 1) as simulate:
@@ -157,6 +157,6 @@ def test_a_finished_plan_is_neither_estimated_nor_announced(tmp_path, capsys):
     capsys.readouterr()
     with patch.object(plan, "estimate_cost") as estimate:
         assert forecast_batches(study, Machine(), tmp_path).steady == []
-        sweep_costs.announce(study, Machine(), tmp_path, confirms=False)
+        announce_duration(study, Machine(), tmp_path, confirms=False)
     assert not estimate.called
     assert capsys.readouterr().err == ""
