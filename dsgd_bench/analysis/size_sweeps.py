@@ -1,7 +1,6 @@
 """Sweeps over the size of a job: configurations that differ in their ranks."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 from dsgd_bench.analysis import labels
@@ -29,53 +28,10 @@ def choose_size_unit(configs: Sequence[ConfigSummary]) -> SizeUnit:
     return SizeUnit("node", per_node)
 
 
-@dataclass(frozen=True)
-class SizeSweep:
-    """The configurations of one condition at several sizes.
-
-    Attributes
-    ----------
-    condition : str
-        The slowdown and the other settings that the study varies; may be empty.
-    unit : str
-        Nodes or ranks; see `choose_size_unit`.
-    points : tuple of (int, ConfigSummary)
-        Each configuration with its size, in ascending order.
-    """
-
-    condition: str
-    unit: Literal["nodes", "ranks"]
-    points: tuple[tuple[int, ConfigSummary], ...]
-
-    @property
-    def name(self) -> str:
-        """The `condition` by its name in the answer."""
-        return self.points[0][1].condition_name or self.condition
-
-    @property
-    def sizes(self) -> list[int]:
-        """The distinct sizes, in ascending order."""
-        return sorted({size for size, _ in self.points})
-
-
-def find_size_sweeps(configs: Sequence[ConfigSummary]) -> list[SizeSweep]:
-    """Return the conditions under which some algorithm ran at several sizes.
-
-    A setting that is paired with the ranks, such as the batch under strong scaling or
-    a scaled learning rate, belongs to the size and is left out of the labels.
-    """
-    configs = [config for config in configs if config.group.time_per_epoch]
-    trials = [config.group.first.trial for config in configs]
-    varying = labels.varying_fixed_keys(trials)
-    paired = [key for key in varying if _follows_from_ranks(key, trials)]
-    conditions: dict[str, list[ConfigSummary]] = {}
-    for config, condition in zip(configs, name_conditions(trials), strict=True):
-        conditions.setdefault(condition, []).append(_without_settings(config, paired))
-    return [
-        _make_sweep(condition, members, choose_size_unit(configs))
-        for condition, members in conditions.items()
-        if len({config.algorithm for config in members}) < len(members)
-    ]
+def global_batch(trial: TrialInfo) -> int:
+    """Return the samples of one step of all workers."""
+    ranks = trial.workers * trial.ranks_per_worker
+    return int(trial.factors["problem.batch"]) * trial.accumulation * ranks
 
 
 def name_conditions(
@@ -112,19 +68,3 @@ def _follows_from_ranks(key: str, trials: Sequence[TrialInfo]) -> bool:
     fixed = [trial for trial in ranked or trials if key not in trial.searched_keys]
     values = {(trial.ranks, trial.factors.get(key)) for trial in fixed}
     return len(values) == len({ranks for ranks, _ in values})
-
-
-def _without_settings(config: ConfigSummary, keys: Sequence[str]) -> ConfigSummary:
-    """Return a configuration whose label does not name the given settings."""
-    factors = config.group.first.trial.factors
-    omitted = {labels.format_settings(factors, [key]) for key in keys}
-    parts = [part for part in config.algorithm.split(", ") if part not in omitted]
-    return config if config.is_control else replace(config, algorithm=", ".join(parts))
-
-
-def _make_sweep(
-    condition: str, configs: Sequence[ConfigSummary], unit: SizeUnit
-) -> SizeSweep:
-    configs = sorted(configs, key=lambda config: config.trial.ranks)
-    points = tuple((config.trial.ranks // unit.ranks, config) for config in configs)
-    return SizeSweep(condition, "nodes" if unit.name == "node" else "ranks", points)

@@ -13,10 +13,10 @@ To add a line to the answer:
 4. Add a test in ``tests/unit/report/answer``. If the note is not self-explanatory,
    describe it in ``docs/getting-started/first-sweep.md``.
 
-The existing lines are worded elsewhere: the opening in `finding`, the times in
-`main_table`, their caption, the method and the model in `setup`, each condition's
-result in `result_lines`, the code to paste in `training`, and the lines that begin with
-``!`` in `report.warnings.checks`.
+The existing lines are worded elsewhere: the opening in `finding`, the sizes in
+`scaling`, the times in `main_table`, their caption, the method and the model in
+`setup`, each condition's result in `result_lines`, the code to paste in `training`, and
+the lines that begin with ``!`` in `report.warnings.checks`.
 """
 
 from collections.abc import Sequence
@@ -35,6 +35,7 @@ from dsgd_bench.report.answer import (
     notes,
     omitted_rows,
     result_lines,
+    scaling,
     setup,
     table,
     training,
@@ -68,7 +69,7 @@ def build_overview(
         overview = Overview(sentences=sentences, caveats=tuple(caveats))
 
     if len(columns) > 1:
-        sections = winners.build_section(configs), throughput.build_section(configs)
+        sections = winners.build_section(configs), throughput.build_section(columns)
         overview = replace(
             overview,
             sections=tuple(filter(None, sections)),
@@ -98,7 +99,8 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
     is_whole = len(shown) == len(columns) and shows_all_rows
 
     code, further_code = training.list_notes(shown)
-    brief = [*_list_notes(columns, shown), *code]
+    opening = scaling.find_opening(columns)
+    brief = [*_list_notes(columns, shown, opening), *code]
     caveats = [*_list_doubts(columns, shown), setup.describe_host_arithmetic(shown)]
     return Overview(
         lead=finding.describe_finding(shown),
@@ -119,6 +121,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         brief_notes=len(brief),
         caveats=tuple(filter(None, caveats)),
         has_grid=True,
+        scaling=scaling.build_section(opening) if opening else None,
     )
 
 
@@ -143,11 +146,16 @@ def _split_result(place: str, column: Column) -> ResultText:
     )
 
 
-def _list_notes(columns: Sequence[Column], shown: Sequence[Column]) -> list[Note]:
-    """Return the notes of the short answer."""
-    found = [Note("Scaling", notes.describe_scaling(columns))]
+def _list_notes(
+    columns: Sequence[Column], shown: Sequence[Column], opening: scaling.Scaling | None
+) -> list[Note]:
+    """Return the notes of the short answer, without the scan of the `opening`."""
+    opened = opening.columns if opening else ()
+    opened_first = sorted(columns, key=lambda column: column not in opened)
+    found = [Note("Scaling", notes.describe_scaling(opened_first))]
     for scan in crossover.find_scans(columns):
-        found.append(Note("Scan", crossover.describe_scan(scan)))
+        if not all(point.column in opened for point in scan.points):
+            found.append(Note("Scan", crossover.describe_scan(scan)))
     found += [
         Note("Seeds", notes.describe_seeds(shown)),
         Note("Model", notes.describe_stand_in(shown)),

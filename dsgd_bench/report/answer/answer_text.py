@@ -45,9 +45,13 @@ def _format_grid(overview: Overview, width: int) -> list[str]:
         return [wrap_paragraph(text, width, indent=0)] if text else []
 
     results, times = overview.answer_tables
+    opening = [*wrap(overview.lead), ""]
+    if overview.scaling:
+        title, sizes, notes = overview.scaling
+        opening += [*wrap(f"{title}:"), *times_table.render_text(sizes, width)]
+        opening += [*wrap(" ".join(notes)), ""]
     return [
-        *wrap(overview.lead),
-        "",
+        *opening,
         *wrap(f"{overview.caption}:"),
         *times_table.render_text(times, width),
         *wrap(overview.footnote),

@@ -1,37 +1,57 @@
-"""Figure of a sweep over node counts: time to target and throughput."""
+"""Figure of the scaling over nodes: time to target, throughput and bandwidth."""
 
-from collections.abc import Callable, Sequence
-from math import inf
-from typing import Any, NamedTuple, cast
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from math import inf, nan
+from typing import Any, NamedTuple
 
-import matplotlib as mpl
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
-from matplotlib.ticker import NullLocator
-from matplotlib.transforms import offset_copy
+from matplotlib.figure import Figure, SubFigure
+from matplotlib.lines import Line2D
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.size_sweeps import SizeSweep, find_size_sweeps
+from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth, link_rate
+from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
 from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.report.answer import scaling_limits, setup
+from dsgd_bench.report.answer.grid import REACHED, describe_outcome
+from dsgd_bench.report.answer.scaling import (
+    Point,
+    Scaling,
+    describe_winners,
+    list_main_scalings,
+    list_scalings,
+    name_scaling,
+)
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import estimate_fields, identity_fields
-from dsgd_bench.report.figures import style
-from dsgd_bench.report.figures.drawing import FigureKind, add_legend, label_log_axis
+from dsgd_bench.report.figures import style, wrapping
+from dsgd_bench.report.figures.drawing import FigureKind, label_log_axis
+from dsgd_bench.report.figures.key.panels import (
+    GUIDE_STYLE,
+    LineStyles,
+    add_note,
+    style_configs,
+    tick_at,
+)
 from dsgd_bench.report.study import StudyReport
 
-MAX_ROWS = 8
+MAX_CONDITIONS = 4
 """Number of conditions that are drawn; the CSV file has all of them."""
 
-MISS_SPACING = 8.0
-"""Distance in points between the markers of missed targets at one size."""
+WIDTH_INCHES, PHONE_INCHES, PANEL_INCHES, LINE_INCHES = 10.0, 3.95, 3.2, 0.19
+CHARACTERS_PER_INCH = 13
+
+LIMIT_STYLE: dict[str, Any] = {"marker": "o", "ms": 15, "mfc": "none", "ls": ""}
+LINK_STYLE: dict[str, Any] = {"color": style.TEXT_COLOR, "ls": ":", "lw": 1.2}
 
 
 def time_to_target(config: ConfigSummary) -> Estimate | None:
     """Return the time to target; None if it was missed, or met at the start."""
-    return (
-        config.group.time_to_target if 0.0 < median_of_all_runs(config) < inf else None
-    )
+    is_timed = 0.0 < median_of_all_runs(config) < inf
+    return config.group.time_to_target if is_timed else None
 
 
 def throughput(config: ConfigSummary) -> Estimate | None:
@@ -39,143 +59,215 @@ def throughput(config: ConfigSummary) -> Estimate | None:
     return estimate(config.group.values(lambda run: run.times.samples_per_second))
 
 
-class ScaledQuantity(NamedTuple):
-    """A column of panels; ideally its values are proportional to size^exponent."""
+def _gigabits(metric: Metric, config: ConfigSummary) -> Estimate | None:
+    return estimate([bits / 1e9 for bits in config.group.values(metric)])
 
+
+bandwidth, rate = partial(_gigabits, achieved_bandwidth), partial(_gigabits, link_rate)
+
+
+class Quantity(NamedTuple):
+    """A panel; ideally its values are proportional to size^exponent, if it has one."""
+
+    title: str
     label: str
     measure: Callable[[ConfigSummary], Estimate | None]
-    exponent: int
+    exponent: int | None
 
 
+TIME = Quantity("Time to target (lower is better)", "seconds to {}", time_to_target, -1)
 QUANTITIES = (
-    ScaledQuantity("time to target [s]", time_to_target, -1),
-    ScaledQuantity("throughput [samples/s]", throughput, 1),
+    TIME,
+    Quantity("Total throughput", "samples/s", throughput, 1),
+    Quantity("Achieved bandwidth", "Gbit/s sent per node", bandwidth, None),
 )
 
 
-def plot_sweeps(sweeps: Sequence[SizeSweep]) -> Figure:
-    """Draw one row of panels per condition, with one line per algorithm."""
-    sweeps = sweeps[:MAX_ROWS]
-    configs = [config for sweep in sweeps for _, config in sweep.points]
-    quantities = [each for each in QUANTITIES if any(map(each.measure, configs))]
-    styles = style.assign_styles([config.algorithm for config in configs])
-    size = (1.0 + 4.5 * len(quantities), 0.5 + 3.3 * len(sweeps))
-    figure = Figure(figsize=size, layout="constrained")
-    grid = figure.subplots(len(sweeps), len(quantities), squeeze=False)
-    for panels, sweep in zip(grid, sweeps, strict=True):
-        panels[0].set_title(sweep.name, wrap=True, pad=10)
-        for axes, quantity in zip(panels, quantities, strict=True):
-            _plot_panel(axes, sweep, quantity, styles)
-    lines = {str(line.get_label()): line for axes in grid.flat for line in axes.lines}
-    lines = {
-        name: line for name, line in lines.items() if not name.startswith("_child")
-    }
-    add_legend(figure, list(lines.values()), list(lines))
+def plot_scalings(scalings: Sequence[Scaling], *, is_stacked: bool = False) -> Figure:
+    """Draw the panels of each condition above a legend that explains its curves."""
+    shown = list_main_scalings(scalings)[:MAX_CONDITIONS]
+    configs = {name: x[0].config for y in shown for name, x in y.curves.items()}
+    lines = {x: y | {"linewidth": 1.6} for x, y in style_configs(configs).items()}
+    width = PHONE_INCHES if is_stacked else WIDTH_INCHES
+    figure = Figure(layout="constrained")
+    grid = figure.add_gridspec(len(shown))
+    heights = []
+    for index, scaling in enumerate(shown):
+        place = figure.add_subfigure(grid[index])
+        heights.append(_plot_condition(place, scaling, lines, width))
+    grid.set_height_ratios(heights)
+    figure.set_size_inches(width, sum(heights))
     return figure
 
 
+def _plot_condition(
+    place: SubFigure, scaling: Scaling, lines: LineStyles, width: float
+) -> float:
+    """Draw the title, the panels and the legend; return their height in inches."""
+    configs = [point.config for points in scaling.curves.values() for point in points]
+    quantities = [x for x in QUANTITIES if any(map(x.measure, configs))]
+    rows = len(quantities) if width == PHONE_INCHES else 1
+    panels = place.subplots(rows, len(quantities) // rows, squeeze=False)
+    for axes, quantity in zip(panels.flat, quantities, strict=True):
+        _plot_panel(axes, scaling, quantity, lines)
+
+    characters = int(CHARACTERS_PER_INCH * width)
+    first = configs[0].group.first
+    verb = "simulated" if first.fabric == "virtual" else "measured"
+    machine = setup.describe_machine(scaling.columns)
+    sentences = [f"{name_scaling(scaling)}, {verb} on {machine}."]
+    if scaling.winners:
+        sentences.append(describe_winners(scaling))
+    title = "\n".join(wrapping.fill(text, characters) for text in sentences)
+    place.suptitle(title, x=0.01, ha="left", size=10.5)
+
+    handles, labels = [], []
+    for name, points in scaling.curves.items():
+        handles.append(Line2D([], [], **lines[name]))
+        is_timed = TIME in quantities
+        limit = scaling_limits.describe_limit(scaling, points) if is_timed else ""
+        labels.append(f"{name} {limit}." if limit else name)
+    others = {str(x.get_label()): x for axes in panels.flat for x in axes.lines}
+    for label, line in others.items():
+        if label not in lines and not label.startswith("_"):
+            handles.append(line)
+            labels.append(label)
+    labels = [wrapping.fill(label, characters - 4) for label in labels]
+    place.legend(handles, labels, loc="outside lower left", fontsize=9.5)
+    text_lines = "\n".join([title, *labels]).count("\n") + 1
+    return rows * PANEL_INCHES + LINE_INCHES * text_lines
+
+
 def _plot_panel(
-    axes: Axes, sweep: SizeSweep, quantity: ScaledQuantity, styles: style.SeriesStyles
+    axes: Axes, scaling: Scaling, quantity: Quantity, lines: LineStyles
 ) -> None:
-    points = [
-        (size, config, value)
-        for size, config in sweep.points
-        if (value := quantity.measure(config))
-    ]
-    if not points:
-        axes.text(0.5, 0.5, "no time to target", ha="center", transform=axes.transAxes)
-        axes.set_axis_off()
+    for name, points in scaling.curves.items():
+        color, values = lines[name]["color"], []
+        for point in points:
+            value = quantity.measure(point.config)
+            values.append(value.value if value else nan)  # a miss interrupts the line
+            if value and value.count > 1 and value.high < inf:
+                axes.vlines(point.size, value.low, value.high, color, linewidth=0.8)
+            if value and point.config.unfinished_phase:
+                label = "still in warm-up or first period"
+                look: dict[str, Any] = {"color": style.TEXT_COLOR, "markersize": 12}
+                axes.plot(point.size, value.value, "x", label=label, **look)
+        axes.plot([point.size for point in points], values, **lines[name])
+
+    last = scaling.columns[-1]
+    ylabel = quantity.label.format(last.trial.target)
+    axes.set(title=quantity.title, xlabel=f"{last.unit}s", ylabel=ylabel)
+    tick_at(axes, [column.size for column in scaling.columns], limit=16)
+    if quantity.exponent is None:
+        _plot_link_rate(axes, scaling)
         return
-    for name in dict.fromkeys(config.algorithm for _, config, _ in points):
-        series = {n: value for n, config, value in points if config.algorithm == name}
-        color, marker, dash = styles[name]
-        medians = [each.value for each in series.values()]
-        axes.plot(
-            list(series), medians, color=color, marker=marker, ls=dash, label=name
-        )
-        for size, each in series.items():
-            high = each.high if each.high < inf else each.value
-            axes.vlines(size, each.low, high, color=color, linewidth=1)
-    if unexercised := [(n, y.value) for n, each, y in points if each.unfinished_phase]:
-        axes.plot(
-            *zip(*unexercised, strict=True),
-            "x",
-            color=mpl.rcParams["text.color"],
-            markersize=12,
-            label="still in warm-up or first period",
-        )
-    first, _, best = min(
-        points, key=lambda p: (p[0], not p[1].can_win, -quantity.exponent * p[2].value)
-    )
-    linear = [best.value * (size / first) ** quantity.exponent for size in sweep.sizes]
-    color = mpl.rcParams["text.color"]
-    axes.plot(sweep.sizes, linear, "--", color=color, lw=1, label="linear scaling")
-    axes.set(xscale="log", yscale="log", xlabel=sweep.unit, ylabel=quantity.label)
-    axes.set_xticks(sweep.sizes, list(map(str, sweep.sizes)))
-    axes.xaxis.set_minor_locator(NullLocator())
+    _plot_ideal(axes, scaling, quantity, quantity.exponent)
+    axes.set_yscale("log")
     label_log_axis(axes.yaxis)
-    if quantity.measure is time_to_target:
-        _mark_misses(axes, sweep, styles)
+    if quantity is TIME:
+        _mark_limits(axes, scaling, lines)
 
 
-def _mark_misses(axes: Axes, sweep: SizeSweep, styles: style.SeriesStyles) -> None:
-    """Mark the algorithms that missed the target, side by side above the panel."""
-    missed: dict[int, list[str]] = {}
-    for size, config in sweep.points:
-        if config.group.first.trial.target and median_of_all_runs(config) == inf:
-            missed.setdefault(size, []).append(config.algorithm)
-    for size, names in missed.items():
-        # The markers of the outermost sizes stay within the panel's width.
-        anchor = {sweep.sizes[0]: 0.0, sweep.sizes[-1]: 1.0}.get(size, 0.5)
-        for index, name in enumerate(names):
-            shift = MISS_SPACING * (index - anchor * (len(names) - 1))
-            place = offset_copy(
-                axes.get_xaxis_transform(),
-                cast(Figure, axes.figure),
-                shift,
-                units="points",
-            )
-            color, marker, _ = styles[name]
-            look: dict[str, Any] = {
-                "color": color,
-                "marker": marker,
-                "fillstyle": "none",
-                "ls": "",
-            }
-            axes.plot(size, 1.0, transform=place, clip_on=False, scaley=False, **look)
-    if missed:
-        color = mpl.rcParams["text.color"]
-        axes.plot([], [], "o", color=color, fillstyle="none", label="missed the target")
+def _plot_ideal(axes: Axes, scaling: Scaling, quantity: Quantity, power: int) -> None:
+    """Draw linear scaling from the origin, or else from the first point."""
+    points = [point for curve in scaling.curves.values() for point in curve]
+    for start in filter(None, (scaling.origin, *points)):
+        if value := quantity.measure(start.config):
+            sizes = [column.size for column in scaling.columns]
+            ideal = [value.value * (size / start.size) ** power for size in sizes]
+            label = f"ideal scaling from {pluralize(start.size, start.column.unit)}"
+            axes.plot(sizes, ideal, label=label, **GUIDE_STYLE)
+            return
 
 
-def caption(sweeps: Sequence[SizeSweep]) -> str:
+def _plot_link_rate(axes: Axes, scaling: Scaling) -> None:
+    rates: dict[int, float] = {}
+    for points in scaling.curves.values():
+        for point in points:
+            if known := rate(point.config):
+                rates[point.size] = max(known.value, rates.get(point.size, 0.0))
+    if len(set(rates.values())) == 1:
+        axes.axhline(max(rates.values()), label="_rate", **LINK_STYLE)
+    elif rates:
+        sizes = sorted(rates)
+        axes.plot(sizes, [rates[x] for x in sizes], label="_rate", **LINK_STYLE)
+    if rates:
+        height = rates[max(rates)]
+        text = f"rate of the link: {height:.3g} Gbit/s"
+        where = axes.get_yaxis_transform()
+        axes.text(0.02, 1.02 * height, text, transform=where, va="bottom", size=9)
+    axes.set_ylim(0, 1.12 * max(axes.dataLim.ymax, *rates.values(), 1e-6))
+
+
+def _mark_limits(axes: Axes, scaling: Scaling, lines: LineStyles) -> None:
+    """Circle the point at which a curve stops scaling, and name the missing times."""
+    untimed: dict[str, list[str]] = {}
+    rule = scaling_limits.RULE.format(scaling.columns[0].unit)
+    for name, points in scaling.curves.items():
+        if limit := scaling_limits.find_limit(points):
+            color = lines[name]["color"]
+            axes.plot(limit.size, limit.seconds or nan, color=color, **LIMIT_STYLE)
+            label = f"stops scaling: beyond this size, {rule}"
+            axes.plot([], [], color=style.TEXT_COLOR, label=label, **LIMIT_STYLE)
+        for point in points:
+            if (outcome := describe_outcome(point.config)) != REACHED:
+                untimed.setdefault(outcome, []).append(f"{name} on {point.size}")
+    add_note(axes, untimed)
+
+
+def caption(scalings: Sequence[Scaling]) -> str:
     """Return the caption, which counts the conditions that are not drawn."""
-    omitted = len(sweeps) - MAX_ROWS
-    return (
-        "scaling with the size of the job, on logarithmic axes. The dashed line scales"
-        " the best result at the smallest size linearly. A single slow rank matters"
-        " less in a larger job, so an algorithm can beat that line. Bars are confidence"
-        " intervals, or ranges below 6 runs; open markers above a panel missed the"
-        " target."
-    ) + f" The CSV file has {omitted} more conditions." * (omitted > 0)
+    text = (
+        "each algorithm in its best form at each size. The bandwidth is the mean over"
+        " the nodes and over whole steps, so it includes the time for computing. Bars"
+        " are confidence intervals, or else the range of the runs."
+    )
+    if omitted := len(scalings) - len(list_main_scalings(scalings)[:MAX_CONDITIONS]):
+        text += f" The CSV file has {pluralize(omitted, 'more condition')}."
+    return text
 
 
-def records(sweeps: Sequence[SizeSweep]) -> list[Record]:
-    """Return the size, time to target and throughput of each configuration."""
+def records(scalings: Sequence[Scaling]) -> Iterator[Record]:
+    """Yield the points of all conditions."""
+    for scaling in scalings:
+        for name, points in scaling.curves.items():
+            for point in points:
+                yield _describe_point(scaling, name, point)
+
+
+def _describe_point(scaling: Scaling, name: str, point: Point) -> Record:
+    config, link = point.config, rate(point.config)
+    is_winner = any(x is point.column and y == name for x, y in scaling.winners)
+    return {
+        FieldHeading("case"): config.case,
+        **identity_fields(config),
+        FieldHeading("ranks"): config.trial.ranks,
+        FieldHeading("nodes"): config.group.nodes or None,
+        **estimate_fields("sustained_time_to_target", "s", time_to_target(config)),
+        **estimate_fields("throughput", "1/s", throughput(config)),
+        **estimate_fields("bandwidth_per_node", "Gbit/s", bandwidth(config)),
+        FieldHeading("link_rate", "Gbit/s"): link.value if link else None,
+        FieldHeading("parallel_efficiency", "1"): scaling.efficiency(point),
+        FieldHeading("condition"): point.column.phrase,
+        FieldHeading("name"): name,
+        FieldHeading("is_winner"): is_winner,
+    }
+
+
+def _list_timed_scalings(study: StudyReport) -> list[Scaling]:
+    """Return the conditions in which any run has a throughput."""
     return [
-        {
-            FieldHeading("case"): config.case,
-            **identity_fields(config),
-            FieldHeading("ranks"): config.group.first.trial.ranks,
-            FieldHeading("nodes"): size if sweep.unit == "nodes" else None,
-            **estimate_fields("sustained_time_to_target", "s", time_to_target(config)),
-            **estimate_fields("throughput", "1/s", throughput(config)),
-        }
-        for sweep in sweeps
-        for size, config in sweep.points
+        scaling
+        for scaling in list_scalings(study.columns)
+        if any(x.throughput for points in scaling.curves.values() for x in points)
     ]
 
 
 FIGURE: FigureKind[StudyReport] = FigureKind(
-    "nodes", caption, plot_sweeps, records, lambda s: find_size_sweeps(s.configs)
+    "nodes",
+    caption,
+    plot_scalings,
+    records,
+    _list_timed_scalings,
+    draw_for_phone=partial(plot_scalings, is_stacked=True),
 )

@@ -4,8 +4,7 @@ from collections.abc import Iterator, Sequence
 from math import inf, sqrt
 
 from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
-from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.analysis.size_sweeps import find_size_sweeps
+from dsgd_bench.analysis.size_sweeps import global_batch, name_conditions
 from dsgd_bench.analysis.sweeps import compare_best
 from dsgd_bench.io.phrases import join_first
 from dsgd_bench.report.conditions import name_config
@@ -76,21 +75,23 @@ def check_shared_seeds(configs: Sequence[ConfigSummary]) -> Iterator[str]:
 
 def check_unscaled_rate(configs: Sequence[ConfigSummary]) -> Iterator[str]:
     """Warn if more ranks save few steps, because the learning rate does not grow."""
-    for sweep in find_size_sweeps(configs):
-        rows: dict[str, list[ConfigSummary]] = {}
-        for _, config in sweep.points:
-            if config.can_win and not (config.group.is_tuned or config.has_pilot_rate):
-                rows.setdefault(config.algorithm, []).append(config)
-        for row in rows.values():
-            if _is_flat(row[0], row[-1]):
-                small, large = row[0].group.first.trial, row[-1].group.first.trial
-                yield (
-                    f"Going from {small.ranks} to {large.ranks} ranks gains little,"
-                    " because the learning rate does not grow with the global batch."
-                    f" Set optimizer.reference_batch = {_global_batch(small)} to scale"
-                    " it, or search it with --tune."
-                )
-                return
+    configs = sorted(configs, key=lambda config: config.trial.ranks)
+    conditions = name_conditions([config.trial for config in configs])
+    rows: dict[tuple[str, str], list[ConfigSummary]] = {}
+    for config, condition in zip(configs, conditions, strict=True):
+        is_tuned = config.group.is_tuned or config.has_pilot_rate
+        if config.can_win and config.group.time_per_epoch and not is_tuned:
+            rows.setdefault((condition, config.algorithm), []).append(config)
+    for row in rows.values():
+        if _is_flat(row[0], row[-1]):
+            small, large = row[0].trial, row[-1].trial
+            yield (
+                f"Going from {small.ranks} to {large.ranks} ranks gains little,"
+                " because the learning rate does not grow with the global batch."
+                f" Set optimizer.reference_batch = {global_batch(small)} to scale"
+                " it, or search it with --tune."
+            )
+            return
 
 
 def _is_flat(small: ConfigSummary, large: ConfigSummary) -> bool:
@@ -105,13 +106,8 @@ def _is_flat(small: ConfigSummary, large: ConfigSummary) -> bool:
     )
     if before == inf or large.group.statuses["diverged"]:
         return False
-    growth = _global_batch(trials[1]) / _global_batch(trials[0])
+    growth = global_batch(trials[1]) / global_batch(trials[0])
     return growth >= 2 and before / after < sqrt(growth)
-
-
-def _global_batch(trial: TrialInfo) -> int:
-    ranks = trial.workers * trial.ranks_per_worker
-    return int(trial.factors["problem.batch"]) * trial.accumulation * ranks
 
 
 def _rankings(configs: Sequence[ConfigSummary]) -> list[list[ConfigSummary]]:

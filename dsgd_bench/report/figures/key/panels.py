@@ -9,7 +9,7 @@ from matplotlib.axes import Axes
 from matplotlib.lines import Line2D
 from matplotlib.ticker import NullLocator
 
-from dsgd_bench.analysis.comparison import REFERENCE
+from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.answer.grid import MISSED, REACHED
@@ -81,12 +81,17 @@ class KeyFigure(NamedTuple):
 
 
 def style_lines(cells: Cells) -> LineStyles:
+    """Return `style_configs` for the algorithms of some cells."""
+    algorithms = split_algorithms(cells)
+    return style_configs({name: own[0].config for name, own in algorithms.items()})
+
+
+def style_configs(configs: Mapping[str, ConfigSummary]) -> LineStyles:
     """Give each algorithm its usual color, and a marker and dashes of its own.
 
     All-reduce is a thin line on top of wider ones, and markers are open, so
     that algorithms with equal results all stay visible.
     """
-    configs = {name: own[0].config for name, own in split_algorithms(cells).items()}
     usual = style.assign_styles([config.algorithm for config in configs.values()])
     lines: dict[str, dict[str, Any]] = {}
     # The first form of an algorithm, whose usual line is solid, keeps its marker.

@@ -84,9 +84,8 @@ def sweep():
 
 
 def test_the_finding_precedes_the_times_and_the_results_of_the_largest_size(sweep):
-    finding, times, results, model = "\n".join(format_answer(sweep, 80)).split("\n\n")[
-        :4
-    ]
+    text = "\n".join(format_answer(sweep, 80))
+    finding, _scaling, times, results, model = text.split("\n\n")[:5]
     assert " ".join(finding.split()) == (
         "All-reduce was ahead with no slowdown, which may be luck."
         f" DASGD was ahead with one rank 10{TIMES} slower, which may be luck."
@@ -186,7 +185,7 @@ def test_many_columns_and_long_names_fit_and_lose_no_time(width):
     )
     assert max(map(len, text.splitlines())) <= min(width, 80)
     assert name in " ".join(text.split())
-    times = text.split("\nThe results come")[0].split()
+    times = text.split("\nThe results come")[0].split("Seconds to reach")[1].split()
     assert all(times.count(f"{100 * f + n:.0f}") == 1 for n, f in cells)
 
 

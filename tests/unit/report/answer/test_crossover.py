@@ -28,7 +28,8 @@ def with_factor(runs, factor):
 
 
 def on_size(runs, nodes):
-    return on_nodes(nodes, runs)
+    """Return runs on one host; on several nodes, the opening table has the scan."""
+    return [replace(x, trial=replace(x.trial, nodes=1)) for x in on_nodes(nodes, runs)]
 
 
 def list_rows(place, speedups, seeds=with_seeds):
@@ -75,8 +76,8 @@ def list_scans(*rows):
         (
             on_size,
             {2: 0.99, 4: 1.3, 8: 0.99},
-            "SGP beats all-reduce by 1.3x on 4 nodes; neither wins on 2 nodes and 8"
-            " nodes.",
+            "SGP beats all-reduce by 1.3x on 4 ranks; neither wins on 2 ranks and 8"
+            " ranks.",
         ),
         (
             at_rate,

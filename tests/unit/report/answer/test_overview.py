@@ -74,8 +74,8 @@ def test_the_details_give_the_margin_and_the_causes_of_each_column(sweep):
 
 def test_scaling_efficiency_is_relative_to_the_smallest_size(sweep):
     rows = {row[:2]: row[2:] for row in sweep.overview.sections[1].table.cells}
-    assert rows["no slowdown", "dasgd"] == ("100", "200 (100 %)", "400 (100 %)")
-    assert rows["no slowdown", "allreduce"] == ("50.0", "50.0 (50 %)", "50.0 (25 %)")
+    assert rows["no slowdown", "DASGD"] == ("100", "200 (100 %)", "400 (100 %)")
+    assert rows["no slowdown", "all-reduce"] == ("50.0", "50.0 (50 %)", "50.0 (25 %)")
 
 
 def test_every_format_has_the_finding_then_times_then_notes_then_each_caveat_once():

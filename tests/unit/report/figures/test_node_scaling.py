@@ -1,16 +1,27 @@
-"""The figure of a sweep over node counts."""
+"""The scaling over nodes: its figure, and the table with which an answer opens."""
+
+import dataclasses
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth, link_rate
+from dsgd_bench.analysis.metrics.run_record import TrafficMetrics
+from dsgd_bench.report.answer.answer_text import format_answer
+from dsgd_bench.report.figures import registry
 from dsgd_bench.report.figures.node_scaling import FIGURE
 from tests.support.runs import synthetic
 from tests.support.runs.report_curves import make_study
+from tests.support.runs.report_verdicts import make_runs
+
+SWEEP = {"protocol": 2}
+LARGE = SWEEP | {"compute.parameters": 2_560_000}
 
 
-def sweeps_of(trials):
+def scalings_of(trials):
     return FIGURE.data(make_study(summarize(synthetic.make_trace(t)) for t in trials))
 
 
@@ -18,38 +29,63 @@ def lines_of(axes):
     return {line.get_label(): list(line.get_ydata()) for line in axes.lines}
 
 
-def test_each_condition_has_time_and_throughput_beside_linear_scaling():
-    sweeps = sweeps_of(
+def on_nodes(nodes, kind, seconds, *, speed=None, repeats=12, factors=(), **options):
+    """Return equal runs with one rank per node, which process `speed` samples/s."""
+    runs = []
+    for run in make_runs(kind, *[seconds] * repeats, **options):
+        own = {**run.trial.factors, "ranks": nodes, **dict(factors)}
+        trial = dataclasses.replace(run.trial, ranks=nodes, nodes=nodes, factors=own)
+        times = dataclasses.replace(
+            run.times, samples_per_second=speed or 100.0 * nodes, steps_per_rank=(1,)
+        )
+        runs.append(dataclasses.replace(run, trial=trial, times=times))
+    return runs
+
+
+def make_curves(times, **options):
+    return make_study(
+        run
+        for kind, row in times.items()
+        for nodes, seconds in zip((1, 2, 4), row, strict=True)
+        for run in on_nodes(nodes, kind, seconds, **options)
+    )
+
+
+def legend_of(study):
+    (legend,) = FIGURE.draw(FIGURE.data(study)).subfigs[0].legends
+    return [text.get_text().replace("\n", " ") for text in legend.get_texts()]
+
+
+def test_each_condition_has_time_and_throughput_beside_ideal_scaling():
+    scalings = scalings_of(
         synthetic.make_trial(kind, ranks=ranks, factor=factor, seconds=8.0)
         for kind in ("allreduce", "adpsgd")
         for ranks in (2, 4, 8)
         for factor in (1.0, 2.0)
     )
-    assert [sweep.condition for sweep in sweeps] == ["no slowdown", "2x on rank 0"]
-    times, throughputs, _, slowed = map(lines_of, FIGURE.draw(sweeps).axes)
+    times, throughputs, _, slowed = map(lines_of, FIGURE.draw(scalings).axes)
+    ideal = "ideal scaling from 2 ranks"
     linear = [ranks * synthetic.BATCH / 0.022 for ranks in (2, 4, 8)]
-    assert throughputs["linear scaling"] == pytest.approx(linear)
-    assert throughputs["allreduce"] == pytest.approx(linear)
-    assert times["linear scaling"] == pytest.approx(
-        [times["allreduce"][0] / k for k in (1, 2, 4)]
-    )
-    assert slowed["linear scaling"][0] == slowed["adpsgd"][0] > slowed["allreduce"][0]
-    assert len(FIGURE.records(sweeps)) == 12
+    assert throughputs[ideal] == pytest.approx(linear)
+    assert throughputs["all-reduce"] == pytest.approx(linear)
+    assert times[ideal] == pytest.approx([times[ideal][0] / k for k in (1, 2, 4)])
+    assert slowed[ideal][0] == slowed["AD-PSGD"][0] > slowed["all-reduce"][0]
+    assert len(list(FIGURE.records(scalings))) == 12
 
 
 def test_one_size_has_no_figure():
-    assert not sweeps_of(map(synthetic.make_trial, ("allreduce", "adpsgd")))
+    assert not scalings_of(map(synthetic.make_trial, ("allreduce", "adpsgd")))
 
 
 @pytest.mark.parametrize("target", [None, 1e-30])
 def test_throughput_is_drawn_without_a_time_to_target(target):
-    sweeps = sweeps_of(synthetic.make_trial(ranks=n, target=target) for n in (2, 4))
-    (axes,) = FIGURE.draw(sweeps).axes
-    assert (axes.get_xlabel(), axes.get_ylabel()) == ("ranks", "throughput [samples/s]")
+    trials = (synthetic.make_trial(ranks=n, target=target) for n in (2, 4))
+    (axes,) = FIGURE.draw(scalings_of(trials)).axes
+    assert (axes.get_xlabel(), axes.get_ylabel()) == ("ranks", "samples/s")
 
 
 def test_settings_paired_with_the_ranks_stay_on_one_line():
-    (sweep,) = sweeps_of(
+    (scaling,) = scalings_of(
         replace(
             trial,
             problem=replace(trial.problem, batch=64 // trial.ranks),
@@ -57,29 +93,99 @@ def test_settings_paired_with_the_ranks_stay_on_one_line():
         )
         for trial in (synthetic.make_trial(ranks=n) for n in (2, 4))
     )
-    assert [config.algorithm for _, config in sweep.points] == ["allreduce"] * 2
+    assert [point.size for point in scaling.curves["all-reduce"]] == [2, 4]
+
+
+def test_the_answer_opens_with_each_winner_and_says_where_it_changes():
+    study = make_curves({"allreduce": (8.0, 5.0, 5.0), "sgp": (16.0, 5.0, 2.5)})
+    _, opening, *_ = "\n".join(format_answer(study.overview, 80)).split("\n\n")
+    assert opening.startswith("Scaling from 1 to 4 nodes:")
+    assert "The winner changes from all-reduce to SGP at 4 nodes." in opening
+    first, undecided, last = (row[:4] for row in study.overview.scaling.table.cells)
+    assert first == ("1", "all-reduce", "8.00", "100 %")
+    assert undecided[1].startswith("undecided")
+    assert last == ("4", "SGP", "2.50", "80 %")
+    plan = next(x for x in registry.plan_figures([study], Path()) if x.leads_study)
+    rows = [{str(key): x for key, x in row.items()} for row in plan.records()]
+    winners = [(row["name"], row["nodes"]) for row in rows if row["is_winner"]]
+    assert (plan.kind, winners) == ("nodes", [("all-reduce", 1), ("SGP", 4)])
+
+
+def test_the_legend_says_where_and_why_each_curve_stops():
+    runs = on_nodes(4, "allreduce", 4.0, speed=200.0, spans={"transfer": 1.0})
+    runs += on_nodes(1, "allreduce", 8.0) + on_nodes(2, "allreduce", 4.0)
+    times = {
+        "sgp": (8.0, 8.0, 8.0),
+        "adpsgd": (8.0, 8.0, 4.0),
+        "dasgd": (8.0, 4.0, None),
+    }
+    assert legend_of(make_study([*runs, *make_curves(times).rows]))[:4] == [
+        "all-reduce stops scaling at 2 nodes: on 4, it processes 50 % fewer samples/s"
+        " per node, spending 100 % of the time transferring data.",
+        "AD-PSGD still scales at 4 nodes, with a parallel efficiency of 50 %.",
+        "DASGD stops scaling at 2 nodes: on 4, it missed the target.",
+        "SGP stops scaling at 1 node: on 4, it needs 4.0 times as many samples, with 4"
+        " times the global batch.",
+    ]
+
+
+@pytest.mark.parametrize("sizes", [(2, 4), (4,)])
+def test_a_sweep_opens_with_its_large_messages_in_their_best_forms(sizes):
+    runs = [x for n in (2, 4) for x in on_nodes(n, "allreduce", 1.0, factors=SWEEP)]
+    for nodes in sizes:
+        runs += on_nodes(nodes, "allreduce", 6.0, factors=LARGE)
+        runs += on_nodes(nodes, "allreduce-bucketed", 16.0 / nodes, factors=LARGE)
+    study = make_study(runs)
+    (times, _) = map(lines_of, FIGURE.draw(FIGURE.data(study)).axes)
+    if len(sizes) == 1:
+        assert study.overview.scaling is None
+    else:
+        assert [row[2] for row in study.overview.scaling.table.cells] == [
+            "6.00",
+            "4.00",
+        ]
+        assert times["all-reduce"] == [6.0, 4.0]
+
+
+@pytest.mark.parametrize(("counted", "bits"), [(None, 800), (0.01, 800), (1.5, 1200)])
+def test_the_bandwidth_has_what_the_nics_counted_beyond_the_payload(counted, bits):
+    (run,) = on_nodes(2, "allreduce", 1.0, repeats=1)  # two workers, for 0.5 s
+    traffic = TrafficMetrics(inter_node_bytes=100.0, nic_ratio=counted)
+    assert achieved_bandwidth(dataclasses.replace(run, traffic=traffic)) == bits
+    assert link_rate(run) is None
+
+
+def simulate(tmp_path, algorithms, ranks, **tables):
+    study = {
+        "study": {"ranks": ranks, "budget": {"steps": 6}},
+        "problem": {"kind": "quadratic"},
+        "algorithm": [{"kind": kind} for kind in algorithms],
+        "compute": {"mode": "emulated", "seconds": 0.01},
+    }
+    results = db.simulate(study | tables, results=tmp_path, progress=False)
+    return FIGURE.data(results.report.studies[0])
 
 
 def test_runs_within_the_warm_up_are_crossed_out(tmp_path):
-    study = {
-        "study": {"ranks": [2, 3], "budget": {"steps": 6}},
-        "problem": {"kind": "quadratic"},
-        "algorithm": [{"kind": "allreduce"}, {"kind": "odsgd"}],
-        "compute": {"mode": "emulated", "seconds": 0.01},
-    }
-    results = db.simulate(study, results=tmp_path, progress=False)
-    lines = lines_of(FIGURE.draw(FIGURE.data(results.report.studies[0])).axes[-1])
-    assert lines["still in warm-up or first period"] == lines["odsgd"]
+    scalings = simulate(tmp_path, ["allreduce", "odsgd"], [2, 3])
+    axes = FIGURE.draw(scalings).axes[0]
+    crosses = [x.get_ydata()[0] for x in axes.lines if "warm-up" in x.get_label()]
+    assert crosses == lines_of(axes)["OD-SGD"]
 
 
-def test_simulated_nodes_are_counted(tmp_path):
-    study = {
-        "study": {"ranks": [2, 6], "budget": {"steps": 3}},
-        "problem": {"kind": "quadratic"},
-        "algorithm": {"kind": "allreduce"},
-        "compute": {"mode": "emulated", "seconds": 0.01},
-        "network": {"preset": "ethernet-10", "ranks_per_node": 2},
-    }
-    results = db.simulate(study, results=tmp_path, progress=False)
-    (sweep,) = FIGURE.data(results.report.studies[0])
-    assert (sweep.unit, sweep.sizes) == ("nodes", [1, 3])
+def test_the_bandwidth_of_nodes_with_several_ranks_is_that_of_a_ring(tmp_path):
+    network = {"preset": "ethernet-10", "ranks_per_node": 2}
+    compute = {"mode": "emulated", "seconds": 0.01, "parameters": 10**6}
+    scalings = simulate(
+        tmp_path, ["allreduce"], [2, 6], network=network, compute=compute
+    )
+    rows = [{str(key): x for key, x in row.items()} for row in FIGURE.records(scalings)]
+    assert [(row["nodes"], row["link_rate [Gbit/s]"]) for row in rows] == [
+        (1, None),
+        (3, 10),
+    ]
+    step_seconds = scalings[0].curves["all-reduce"][1].config.group.first.times.per_step
+    assert [row["bandwidth_per_node [Gbit/s]"] for row in rows] == [
+        None,
+        pytest.approx(2 * 2 / 3 * 32e6 / step_seconds / 1e9, rel=0.01),
+    ]
