@@ -60,7 +60,7 @@ def test_the_tuned_control_is_far_behind_allreduce(name, steps, rates, ratio, tm
     assert ratio * reference <= min(controls) < inf
 
 
-@pytest.mark.parametrize("name", ["rivals", "slow-links", "recommend", "leaderboard"])
+@pytest.mark.parametrize("name", ["rivals", "slow-links", "leaderboard"])
 def test_studies_share_the_workload_whose_control_is_tested(name):
     tested, tables = tables_of("papers"), tables_of(name)
     for table in ("problem", "optimizer"):

@@ -1,7 +1,8 @@
 """The `Conditions` of `dsgd-bench recommend`: a machine and a workload."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, fields
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import InitVar, dataclass, fields
 from functools import partial
 from os import PathLike, fspath
 from typing import Any, Literal
@@ -21,7 +22,6 @@ from dsgd_bench.spec.network import (
     NetworkSpec,
 )
 from dsgd_bench.spec.ranges import (
-    FiniteFloat,
     Fraction,
     FractionBelowOne,
     LargePositiveInt,
@@ -76,19 +76,15 @@ class Conditions:
     slow_links : int
         Number of workers with a slow link.
     study : str or path-like
-        A study whose problem, optimizer, algorithms, budget and target replace the
-        proxy workload. Its ranks, slowdowns and network are ignored.
-    target : float, optional
-        Target loss, overriding the study's target.
+        A study whose problem gives the model size and the gradient time. Its ranks,
+        algorithms, slowdowns and network are ignored.
+    target, tune_on
+        Rejected, with the command that trains the algorithms; a prediction trains none.
     workload : str
         A PyTorch workload function, as ``"file.py:name"``, in place of `study`.
     settings : sequence of str
         Overrides for the keys of `study` or `workload`, such as ``"problem.batch=8"``.
         Without either, keys such as ``"algorithm.kind=diloco"`` select what to predict.
-    tune_on : str
-        The problem of short runs: ``"workload"`` (the user's) or ``"proxy"``. With
-        ``"auto"`` it is the user's, and a long run is predicted instead if there is
-        none, or if it is too slow or too large.
     nodes : int, optional
         Number of nodes, in place of `ranks`. Each GPU has one rank.
     gpus_per_node : int, optional
@@ -141,10 +137,10 @@ class Conditions:
     link_bandwidth: PositiveBitRate | None = None
     slow_links: PositiveInt = 1
     study: str = ""
-    target: FiniteFloat | None = None
+    target: InitVar[float | None] = None
     workload: str = ""
     settings: tuple[str, ...] = ()
-    tune_on: Literal["auto", "workload", "proxy"] = "auto"
+    tune_on: InitVar[str] = "auto"
     nodes: RankCount | None = None
     gpus_per_node: RankCount | None = None
     ranks_per_worker: RankCount | Literal["node"] | None = None
@@ -160,7 +156,7 @@ class Conditions:
     congestion: Fraction = 0.0
     congestion_share: FractionBelowOne = 0.9
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, target: float | None, tune_on: str) -> None:
         for name, value in _parsed_values(self).items():
             object.__setattr__(self, name, value)
         for field in fields(self):
@@ -180,13 +176,14 @@ class Conditions:
                 "both a study and a workload are given: remove one, or name the "
                 "workload in the study's [problem] table"
             )
+        reject_short_runs(
+            self, {"target": target is not None, "tune_on": tune_on != "auto"}
+        )
         if self.has_own_problem:
             return
-        others = [each for each in self.settings if not each.startswith("algorithm.")]
-        if others or self.tune_on == "workload":
+        if not all(setting.startswith("algorithm.") for setting in self.settings):
             raise ConfigError(
-                f"{'a setting' if others else 'tuning on the workload'} needs "
-                "your own problem: give --workload or --study"
+                "a setting needs your own problem: give --workload or --study"
             )
         object.__setattr__(self, "bytes", self.bytes or DEFAULT_MODEL_BYTES)
         object.__setattr__(self, "gradient_time", self.gradient_seconds)
@@ -222,11 +219,6 @@ class Conditions:
         return self.ranks // self.group_size
 
     @property
-    def is_16_bit(self) -> bool:
-        """Whether the model has 16 bits per parameter on the wire."""
-        return self.precision is not None and PRECISION_BYTES[self.precision] == 2
-
-    @property
     def slows(self) -> bool:
         """Whether any worker is slow."""
         return bool(self.speeds) or self.slow > 1.0
@@ -258,6 +250,42 @@ class Conditions:
                 f"remove the option, or use more than {network.ranks_per_node} ranks"
             )
         return network
+
+
+def reject_short_runs(given: Conditions, options: Mapping[str, bool]) -> None:
+    """Reject the `options` that are true, which ask for training runs."""
+    for option, is_given in options.items():
+        if is_given:
+            raise ConfigError(
+                f"{option} asks for short runs, but recommend only predicts: remove "
+                f"it, or {describe_training(given)}"
+            )
+
+
+def describe_training(given: Conditions) -> str:
+    """Return the advice on how to train the algorithms, which ends in a command."""
+    words = ["dsgd-bench", "simulate", given.study or "sweep"]
+    words += ["--ranks", str(given.ranks)]
+    if given.study:
+        words.append("--tune")
+    else:
+        words += ["--profile", given.profile]
+        if given.workload:
+            words += ["--workload", given.workload]
+        elif given.parameters:
+            words += ["--parameters", str(given.parameters)]
+        if given.workload or given.parameters:
+            seconds = f"{given.gradient_time:g}" if given.gradient_time else "SECONDS"
+            words += ["--gradient-time", seconds]
+        slowdowns = [f"{given.slow:g}x"] if given.slow > 1 else []
+        if given.bandwidth:
+            slowdowns.append(f"{given.bandwidth / 1e9:g}Gbit")
+        if slowdowns:
+            words += ["--slowdowns", ",".join(slowdowns)]
+    for setting in given.settings:
+        words += ["--set", setting]
+    means = "as in `dsgd-bench simulate sweep`" if given.study else "in the sweep"
+    return f"train the algorithms {means}: {shlex.join(words)}"
 
 
 def network_of(

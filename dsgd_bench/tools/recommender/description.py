@@ -1,4 +1,4 @@
-"""Descriptions of the machine and the workload, for both kinds of answer."""
+"""Descriptions of the machine and the workload of a prediction."""
 
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec import model_size
@@ -8,8 +8,8 @@ from dsgd_bench.tools.recommender.conditions import (
 )
 
 
-def describe_conditions(requested: Conditions, *, as_workers: bool = True) -> str:
-    """Describe the conditions in one line, optionally with the number of workers."""
+def describe_conditions(requested: Conditions) -> str:
+    """Describe the conditions in one line; the workers depend on the plan."""
     per_node = "bit/s per node" if requested.gpus_per_node else "bit/s"
     overrides = (requested.latency, "s"), (requested.bandwidth, per_node)
     links = " and ".join(format_si(value, unit) for value, unit in overrides if value)
@@ -17,8 +17,6 @@ def describe_conditions(requested: Conditions, *, as_workers: bool = True) -> st
     ranks = f"{requested.ranks} ranks"
     if requested.gpus_per_node:
         ranks = f"{requested.ranks} GPUs, {requested.gpus_per_node} per node,"
-    if requested.group_size > 1 and as_workers:
-        ranks += f" as {requested.workers} workers"
     machine = [f"{ranks} over {network}", _describe_stragglers(requested)]
     if requested.link_bandwidth:
         bandwidth = format_si(requested.link_bandwidth, "bit/s")
@@ -29,10 +27,8 @@ def describe_conditions(requested: Conditions, *, as_workers: bool = True) -> st
             f"{100 * requested.congestion:g} % of the time"
         )
     workload = (
-        requested.study or requested.workload,
         _describe_model(requested),
         f"gradient time {requested.gradient_seconds:g} s",
-        "" if requested.target is None else f"target loss {requested.target:g}",
     )
     return f"{', '.join(machine)}: {', '.join(filter(None, workload))}"
 

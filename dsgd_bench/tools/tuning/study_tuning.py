@@ -155,19 +155,6 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
     return TunedStudy(tuple(outcomes), text, time.monotonic() - started)
 
 
-def relative_target(study: Study, setup: TuningSetup) -> float | None:
-    """Return the target loss that `tune_study` derives for a study with a network.
-
-    Raises
-    ------
-    ConfigError
-        If no target can be derived.
-    """
-    folder = log_folder(setup.results, study.name)
-    tuner = Tuner(tuned.tune_options(study.tables), SimulatorBackend(), folder)
-    return _with_relative_target(study, tuner, setup).trials[0].measure.target_loss
-
-
 def _check_tuned_file(
     study: Study, tasks: Sequence[SearchTask], repeats: int, candidates: int
 ) -> None:

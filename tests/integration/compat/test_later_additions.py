@@ -10,13 +10,11 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import environment
-from dsgd_bench.tools.recommender import condition_studies
 from dsgd_bench.tools.sample_factors.efficiency_file import read_efficiency_file
 from tests.integration.compat import later_additions
 from tests.integration.compat.released_data import unpack
 from tests.integration.compat.released_names import csv_rows, figures_of_merit
 from tests.support.studies.plans import predict
-from tests.support.studies.recommend_studies import TWO_ALGORITHMS_STUDY
 
 pytestmark = pytest.mark.slow
 
@@ -82,15 +80,10 @@ def test_a_prediction_has_the_released_members_and_writes_its_files():
     assert list(Path("new/recommend").glob("speedup-*.png"))
 
 
-def test_a_map_writes_its_cells_and_short_runs_keep_their_trials(monkeypatch):
+def test_a_map_writes_its_cells():
     command = shlex.split("recommend -j 1 --ranks 2 --map bandwidth=1G:10G,slow=1:2")
     assert dispatch.main(command) == 0
     assert len(csv_rows("results/recommend-rate-slow/figures/winners.csv")) == 4
-    template = Path("recommend.toml").resolve()
-    template.write_text(TWO_ALGORITHMS_STUDY)
-    monkeypatch.setattr(condition_studies, "TEMPLATE_STUDY", template)
-    assert dispatch.main([*command, "--target", "0"]) == 0
-    assert db.load("results/recommend-rate-slow").traces
 
 
 def test_a_study_that_was_tuned_under_an_earlier_rule_runs_that_form(tmp_path):

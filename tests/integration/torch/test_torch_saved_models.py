@@ -8,8 +8,6 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.tools.recommender import workload
-from dsgd_bench.tools.recommender.condition_studies import build_study
-from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 from tests.support.studies.config_studies import REPOSITORY
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -122,18 +120,12 @@ def test_tune_sweeps_an_argument_with_a_target_on_the_metric(tables):
 @pytest.mark.usefixtures("tables")
 def test_recommend_measures_a_workload_function(tmp_path):
     settings = ["study.budget.steps=8", "problem.batch=8", "problem.width=4"]
-    requested = db.Conditions(
-        2, workload="mine.py:make", settings=settings, target=0.6, tune_on="workload"
-    )
-    scenario = workload.prepare(requested, TuningSetup(tmp_path))
+    requested = db.Conditions(2, workload="mine.py:make", settings=settings)
+    scenario = workload.prepare(requested, tmp_path)
     trainable = 2 * 4 + (4 * 4 + 4) + (4 * 2 + 2)
     assert f"Model size: {4 * trainable} B" in scenario.notes[0]
     assert "for a batch of 8, measured on the CPU" in scenario.notes[1]
-    trials = build_study(scenario.conditions, 1).trials
-    assert {"allreduce", "adpsgd", "independent"} < {t.algorithm.kind for t in trials}
-    for trial in trials:
-        assert trial.problem.settings["width"] == 4
-        assert trial.compute.seconds == scenario.conditions.gradient_time
+    assert scenario.conditions.bytes == 4 * trainable
 
 
 def test_transformers_loads_the_fine_tuned_weights(tmp_path, monkeypatch):

@@ -111,7 +111,7 @@ def _selected(conditions: Conditions) -> list[AlgorithmChoice]:
         if kind not in list(ALGORITHMS) or ALGORITHMS[kind].control:
             raise ConfigError(
                 "only built-in algorithms that communicate can be predicted: choose "
-                "one, or compare short runs with --study"
+                "one, or train it with dsgd-bench simulate sweep --add"
             )
         settings = trial.algorithm.settings
         if settings.keys() - declared.keys():

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 from dsgd_bench.config import to_toml
@@ -12,9 +11,9 @@ from dsgd_bench.spec.model_size import PRECISION_BYTES
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.tools.recommender import condition_studies
 from dsgd_bench.tools.recommender.prediction.cluster import SPEED_STEP
+from dsgd_bench.tools.recommender.prediction.plan_study import write_study
 from dsgd_bench.tools.recommender.prediction.prediction import Prediction
 from dsgd_bench.tools.recommender.prediction.predictor import Forecast
-from dsgd_bench.tools.recommender.short_runs import confirmation
 from dsgd_bench.tools.tuning import study_file
 
 STEPS, GLOBAL_BATCH = 1500, 32
@@ -55,9 +54,7 @@ def write_efficiency_study(
     It trains the user's `workload`, or else the built-in transformer.
     """
     cluster, plan = forecast.cluster, undecided[0].plan
-    layout, given = plan.layout, forecast.conditions
-    if given.workers <= 1:  # a study needs two workers to compare algorithms
-        given = replace(given, ranks_per_worker=1)
+    layout = plan.layout
     rarest = max(each.state.regime.gradients_per_exchange for each in undecided)
     steps = max(STEPS, MIN_PERIODS * round(rarest))
     batch = {"batch": math.ceil(GLOBAL_BATCH / layout.workers)}
@@ -65,7 +62,6 @@ def write_efficiency_study(
     if workload is not None:
         kept = study_file.as_written(workload.tables)
         own = {name: kept[name] for name in DEFAULT_WORKLOAD if name in kept}
-    machine = condition_studies.build_study(given, 1).tables
     network = cluster.network_between(layout)
     link, share = network.inter_node, network.rails / network.ranks_per_node
     inter_node = {"latency": link.latency, "bandwidth": link.bandwidth * share}
@@ -85,10 +81,10 @@ def write_efficiency_study(
         "algorithm": [
             {"kind": each.kind, **each.plan.method.settings} for each in undecided
         ],
-        "compute": machine["compute"] | {"seconds": seconds},
+        "compute": condition_studies.COMPUTE | {"seconds": seconds},
         "slowdown": stragglers,
         "network": {"wire_bytes": nbytes, "inter_node": inter_node},
     }
     header = HEADER + OWN_MODEL_NOTE * (workload is None)
     text = f"{header}\n{to_toml.format_tables(tables)}"
-    return confirmation.write_study(results, "efficiency", text)
+    return write_study(results, "efficiency", text)

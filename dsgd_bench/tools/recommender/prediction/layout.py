@@ -146,17 +146,6 @@ def check_fit(conditions: Conditions) -> None:
         )
 
 
-def describe_sharding(conditions: Conditions) -> str:
-    """Return a sentence on why the model is sharded; empty if it need not be."""
-    model = model_of(conditions)
-    if model.gpu is None or model.gpus_needed(model.state_bytes()) == 1:
-        return ""
-    return (
-        f"The training state of {model.state_bytes() / 1e9:,.4g} GB does not fit one "
-        f"{_describe(model.gpu)}, so it is sharded as in FSDP."
-    )
-
-
 def _describe(gpu: GpuModel) -> str:
     return (
         f"{gpu.name} ({gpu.memory / 1e9:.3g} GB, with {100 * ACTIVATION_SHARE:g} % "

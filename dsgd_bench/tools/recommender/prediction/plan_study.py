@@ -1,6 +1,7 @@
 """A plan in the terms of a study: its keys, and trials that take its step time."""
 
 import math
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,10 @@ from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.config import to_toml
 from dsgd_bench.config.study import read_study
 from dsgd_bench.config.sweep import Table
+from dsgd_bench.errors import TraceError
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
+from dsgd_bench.io import files
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
 from dsgd_bench.spec.trial import Study
@@ -20,12 +23,17 @@ from dsgd_bench.tools.recommender.prediction import step_time
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
 from dsgd_bench.tools.recommender.prediction.prediction import Prediction
-from dsgd_bench.tools.recommender.short_runs import confirmation
 from dsgd_bench.tools.recommender.timing.compression import codec_of
 from dsgd_bench.tools.sample_factors.entries import complete_settings
 
 SIMULATED_DIMENSION = 4096
 """Elements of the dummy model whose messages have the real model's size."""
+
+MAX_DIMENSION, LAYERS = 10**9, 8
+"""The most elements of a dummy model, and its layers."""
+
+REPEATS, MIN_STEPS = 3, 30
+"""Repeats, and least steps per worker, of a timing study."""
 
 MAX_OVERLAPPED_PASSES = 2
 """A study overlaps an all-reduce with the whole backward pass, and a plan only with the
@@ -34,6 +42,8 @@ last micro-batch. With more of them, a study without overlap is closer to the pl
 HEADER = """\
 # Written by dsgd-bench recommend: the step time of {name} on {ranks},
 # which is predicted to be {seconds:.3g} s. The model is a dummy of up to 4 GB.
+# Gradient times and slowdowns are emulated as in the simulation; the network is real.
+# Remove [slowdown] if the machine has these stragglers or slow links by itself.
 {note}"""
 
 SHARDING_NOTE = """\
@@ -83,13 +93,24 @@ def write_timing_study(cluster: Cluster, prediction: Prediction, folder: Path) -
         name=prediction.name,
         ranks=pluralize(ranks, "rank"),
         seconds=prediction.state.step_seconds,
-        note=confirmation.MACHINE_NOTE
-        + SHARDING_NOTE * plan.layout.is_sharded
+        note=SHARDING_NOTE * plan.layout.is_sharded
         + LOW_RANK_NOTE * (plan.method.algorithm.compression == "low-rank"),
     )
     text = f"{header}\n{to_toml.format_tables(_tables(cluster, plan, nbytes))}"
-    name = f"{confirmation.TIMING}-{prediction.kind}"
-    return confirmation.write_study(folder, name, text)
+    return write_study(folder, f"confirm-timing-{prediction.kind}", text)
+
+
+def write_study(results: Path, name: str, text: str) -> Path:
+    """Write a study file, unless it exists: the user may have edited it."""
+    path = results / f"{name}-{zlib.crc32(text.encode()):08x}.toml"
+    try:
+        if not path.exists():
+            files.write_text(path, text)
+    except OSError as error:
+        raise TraceError(
+            f"cannot write {path} ({error.strerror}): choose another results folder"
+        ) from None
+    return path
 
 
 def simulated_timing_study(cluster: Cluster, plans: Sequence[Plan]) -> Study:
@@ -154,9 +175,22 @@ def _tables(cluster: Cluster, plan: Plan, nbytes: int, added: float = 0.0) -> Ta
     layout, batch, compute = plan.layout, plan.batch, cluster.template.compute
     gradient = _gradient_seconds(cluster, plan)
     share = gradient / (gradient + added)
-    tables: Table = {
-        "study": {"ranks": layout.ranks, "ranks_per_worker": layout.ranks_per_worker},
-        "algorithm": [_algorithm_table(plan)],
+    algorithm = _algorithm_table(plan)
+    dimension = min(math.ceil(nbytes / FLOAT32_BYTES), MAX_DIMENSION)
+    return {
+        "study": {
+            "ranks": layout.ranks,
+            "ranks_per_worker": layout.ranks_per_worker,
+            "repeats": REPEATS,
+            "budget": {"steps": max(MIN_STEPS, 2 * algorithm.get("every", 1))},
+        },
+        "problem": {
+            "kind": "message",
+            "dimension": dimension,
+            "layers": min(LAYERS, dimension),
+            "batch": batch.sequences,
+        },
+        "algorithm": [algorithm],
         "compute": {
             "mode": "emulated",
             "seconds": gradient + added,
@@ -164,10 +198,8 @@ def _tables(cluster: Cluster, plan: Plan, nbytes: int, added: float = 0.0) -> Ta
             "variation": share * compute.variation / math.sqrt(batch.accumulation),
         },
         "slowdown": cluster.slowdown_table(layout, share),
+        "measure": {"snapshots": 3},
     }
-    tables = confirmation.timing_tables(tables, nbytes)
-    tables["problem"]["batch"] = batch.sequences
-    return tables
 
 
 def _algorithm_table(plan: Plan) -> Table:

@@ -52,7 +52,7 @@ class PredictedCell(WinnerCell):
 
 
 def predict_map(
-    given: Conditions, axes: Mapping[str, Sequence[float]], *, silent: bool
+    given: Conditions, axes: Mapping[str, Sequence[float]]
 ) -> tuple[WinnerMap, Coordinates]:
     """Return the winners on a grid, and the position of the `given` conditions.
 
@@ -71,7 +71,7 @@ def predict_map(
     changes = [dict[str, Any]({x_axis: x, y_axis: y}) for x, y in positions]
     cells = [replace(given, **unset | change) for change in changes]
     forecasts = []
-    with show_task_progress(len(cells), silent=silent) as finished:
+    with show_task_progress(len(cells), silent=False) as finished:
         for cell, (x, y) in zip(cells, positions, strict=True):
             forecasts.append(predictor.answer(cell))
             finished(f"{x_axis} {x:g}, {y_axis} {y:g}")

@@ -7,7 +7,6 @@ gradients in between. The cost of a timing run then does not depend on the perio
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -20,11 +19,6 @@ from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.slowdowns.recorded import RecordedSlowdown
 from dsgd_bench.spec.trial import (
-    AlgorithmSpec,
-    BudgetSpec,
-    ComputeSpec,
-    ProblemSpec,
-    SlowdownSpec,
     Trial,
 )
 from dsgd_bench.trial.groups.slowest_member import SlowestMember
@@ -167,12 +161,6 @@ def _averaged(samples: Floats, counts: Floats) -> Floats:
     return averaged
 
 
-def sample_gradients(trial: Trial) -> GradientSamples:
-    """Sample a trial's gradient times; recorded speeds are assumed to recur."""
-    shape = trial.ranks, trial.ranks_per_worker, trial.seed
-    return with_slowdowns(trial, _unslowed_times(trial.compute, *shape))
-
-
 def with_slowdowns(trial: Trial, seconds: Floats) -> GradientSamples:
     """Return the workers' gradient times, with samples of the trial's slowdowns."""
     factors, gradient = np.ones_like(seconds), float(seconds.mean())
@@ -191,19 +179,3 @@ def with_slowdowns(trial: Trial, seconds: Floats) -> GradientSamples:
     ]
     changes = np.count_nonzero(np.diff(in_order), axis=1).max()
     return GradientSamples(seconds, factors, max(1.0, span / gradient / (changes + 1)))
-
-
-@lru_cache(maxsize=16)
-def _unslowed_times(compute: ComputeSpec, workers: int, size: int, seed: int) -> Floats:
-    trial = Trial(
-        ranks=workers,
-        ranks_per_worker=size,
-        seed=seed,
-        algorithm=AlgorithmSpec(""),
-        problem=ProblemSpec("message"),
-        compute=compute,
-        slowdown=SlowdownSpec(),
-        budget=BudgetSpec(),
-    )
-    members = (SlowestMember(trial, worker) for worker in range(workers))
-    return np.array([[*map(m.seconds, range(SAMPLED_STEPS))] for m in members])

@@ -1,6 +1,6 @@
 """Steady-state time per step of an algorithm, from a short timing-only simulation.
 
-It times the plans of a prediction, and the trials of short runs. Nothing is stored.
+It times the plans of a prediction. Nothing is stored.
 
 An overlapped exchange can fall behind for thousands of steps before it slows a run
 down. A step is therefore never taken to be shorter than the time of its traffic.
@@ -14,21 +14,14 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
-from dsgd_bench import problems, slowdowns
 from dsgd_bench.algorithms import ALGORITHMS, OVERLAPPED_BASELINE
 from dsgd_bench.algorithms.facts import evaluate_amount
-from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.config.validation.checks import check_trial
-from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.collective.batch_shares import divide_batch
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.fabric.virtual.ports import per_byte
-from dsgd_bench.plugins import loader
-from dsgd_bench.problems.base import Problem
 from dsgd_bench.spec.benchmark import rounds_to_settle
-from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.network import BackgroundSpec, NetworkSpec
 from dsgd_bench.spec.trial import FORWARD_FRACTION, AlgorithmSpec, SlowdownSpec, Trial
 from dsgd_bench.study.simulation import build_world
@@ -62,8 +55,8 @@ MAX_PEERS = 7
 SYNCHRONOUS_STEPS = 12
 """The most steps at which a run aims if its exchanges repeat in a fixed order."""
 
-REAL_MODEL_STEPS = 24
-"""The most steps at which an asynchronous run aims with real or marked gradients."""
+MARKED_STEPS = 24
+"""The most steps at which an asynchronous run aims with marked gradients."""
 
 REPRESENTATIVES = 2
 """Workers that are simulated if workers meet only in all-reduces."""
@@ -90,8 +83,6 @@ class SteadyState:
         time that the links sustain.
     sent_bytes : float
         Bytes that a worker sends to others per gradient.
-    time_shares : dict
-        Fraction of the workers' time in each time category, with a `Work.problem`.
     marked : MarkerMetrics or None
         The statistics of the marked gradients, with `Work.marks`.
     """
@@ -101,7 +92,6 @@ class SteadyState:
     communication_share: float
     backlog_grows: bool
     sent_bytes: float
-    time_shares: dict[str, float]
     marked: MarkerMetrics | None = None
 
 
@@ -117,9 +107,6 @@ class Work:
         Time that the transfers within a worker add to each gradient.
     nic_seconds : float
         Time per gradient for which these transfers occupy the worker's NICs.
-    problem : Problem, optional
-        The real model, which the algorithm compresses itself. Its gradients take CPU
-        time, so the run is shorter.
     marks : bool
         Whether the gradients carry markers.
     """
@@ -128,58 +115,7 @@ class Work:
     samples: GradientSamples
     overheads: Floats
     nic_seconds: float = 0.0
-    problem: Problem | None = None
     marks: bool = False
-
-
-def measure_trial(trial: Trial) -> SteadyState:
-    """Return the steady state of a simulated trial, whatever its budget and target.
-
-    Raises
-    ------
-    ConfigError
-        If the trial has no network or no gradient time, or its algorithm cannot run.
-    """
-    loader.trust(trial.sources)
-    samples = merged_steps.sample_gradients(trial)
-    if trial.network is None or not samples.seconds.all():
-        raise ConfigError(
-            "a step time needs a simulated network and an emulated gradient time: add "
-            "a [network] table and compute.seconds"
-        )
-    problem = problems.make(trial.problem, trial.seed)
-    nbytes = trial.network.wire_bytes or problem.dimension * problem.dtype.itemsize
-    if ALGORITHMS[trial.algorithm.kind].balances:
-        trial, samples = _as_all_reduce(trial, samples)
-    payload, overheads = Payload(nbytes, nbytes), np.zeros(trial.ranks)
-    return measure(trial, Work(payload, samples, overheads, problem=problem))
-
-
-def _as_all_reduce(
-    trial: Trial, samples: GradientSamples
-) -> tuple[Trial, GradientSamples]:
-    """Return plain all-reduce, with the gradient times that balancing arrives at."""
-    batch, settings = trial.problem.batch, dict(trial.algorithm.settings)
-    total, limit = batch * trial.ranks, settings.pop("max_batch", None)
-    if settings.pop(DROP_STRAGGLERS, False):
-        shares = np.ones(trial.ranks)
-        stragglers = list(slowdowns.slow_ranks(trial.slowdown, trial.ranks))
-        shares[stragglers] = 1e-6  # the time shares divide by each gradient time
-        shares *= batch if trial.compute.keep_batch else total / shares.sum()
-    else:
-        pooled = trial.compute.accumulation if trial.compute.balance_steps else 1
-        limit = pooled * limit if limit else None
-        shares = (
-            np.array(divide_batch(pooled * total, 1 / samples.means, limit)) / pooled
-        )
-    if buckets := settings.pop("buckets", 0):
-        algorithm = AlgorithmSpec(OVERLAPPED_BASELINE, {"buckets": buckets})
-    else:
-        algorithm = AlgorithmSpec(REFERENCE, settings)
-    seconds = samples.seconds * shares[:, None] / batch
-    return structs.replace(trial, algorithm=algorithm), replace(
-        samples, seconds=seconds
-    )
 
 
 def measure(trial: Trial, work: Work) -> SteadyState:
@@ -198,7 +134,7 @@ def measure(trial: Trial, work: Work) -> SteadyState:
     )
     if trial.ranks > 1:
         check_trial(trial)
-    if work.problem or not _sends_to_many(trial):
+    if not _sends_to_many(trial):
         return _Experiment(trial, work).result()
     regime, marked = _with_fewer_peers(trial, work)
     control = AlgorithmSpec(next(k for k in ALGORITHMS if ALGORITHMS[k].control))
@@ -265,8 +201,8 @@ class _Experiment:
 
     def __init__(self, trial: Trial, work: Work) -> None:
         self._work, self._payload = work, (payload := work.payload)
-        self._problem = work.problem or (MARKED_PROBLEM if work.marks else PROBLEM)
-        spec = trial.algorithm if work.problem else uncompressed(trial.algorithm)
+        self._problem = MARKED_PROBLEM if work.marks else PROBLEM
+        spec = uncompressed(trial.algorithm)
         self._algorithm = algorithm = ALGORITHMS[spec.kind]
         self._setup = setup = algorithm.setup(spec.settings, trial.ranks)
         self._samples = work.samples.of_first(setup.workers)
@@ -275,9 +211,8 @@ class _Experiment:
             trial = _without_idle_flows(trial)
         self._world = build_world(trial, self._problem)
         self._network = network = cast(Interconnect, self._world.network)
-        if not work.problem:
-            nbytes = self._problem.dimension * self._problem.dtype.itemsize
-            network.scale = payload.wire_bytes / nbytes
+        nbytes = self._problem.dimension * self._problem.dtype.itemsize
+        network.scale = payload.wire_bytes / nbytes
         link = (
             network.spec.inter_node if any(network.nodes) else network.spec.intra_node
         )
@@ -321,16 +256,14 @@ class _Experiment:
         durations = self._samples.durations(plan, self._overheads[:, None])
         most = SYNCHRONOUS_STEPS if self._algorithm.synchronous else MAX_STEPS
         aim = min(most, SIMULATED_STEPS // len(durations))
-        if self._work.problem:
-            aim = 0 if self._algorithm.synchronous else min(aim, REAL_MODEL_STEPS)
-        elif self._meets_only_in_all_reduces() and len(durations) > REPRESENTATIVES:
+        if self._meets_only_in_all_reduces() and len(durations) > REPRESENTATIVES:
             durations = _slowest_per_cycle(durations, plan.cycle)
             trial = structs.replace(trial, ranks=REPRESENTATIVES)
             world = World(REPRESENTATIVES, self._network, self._network.spec.seed)
         if self._network.spec.background.probability:
             aim *= CONGESTED_STEPS
         if self._work.marks:
-            aim = max(min(aim, REAL_MODEL_STEPS), rounds_to_settle(len(durations)))
+            aim = max(min(aim, MARKED_STEPS), rounds_to_settle(len(durations)))
         unit = plan.depth * plan.cycle
         measured = max(aim - self._warm_up, MIN_EXCHANGES * plan.cycle)
         steps = self._warm_up + unit * math.ceil(measured / unit)
@@ -350,8 +283,7 @@ class _Experiment:
         # The few gradient times of the run are a noisy sample of all.
         noise = self._compute_seconds(np.arange(self._warm_up, run.steps)) - computing
         measured = self._seconds_per_step(run, variables) / plan.mean_gradients
-        # The facts do not tell how far a real model is compressed.
-        sustained = 0.0 if self._work.problem else self._link_seconds()
+        sustained = self._link_seconds()
         seconds = max(measured - noise, sustained + self._work.nic_seconds, computing)
         sent = np.nanmean(variables["bytes_out"][:, self._warm_up :])
         marked = None
@@ -364,26 +296,8 @@ class _Experiment:
             1 - computing / seconds,
             sustained > BACKLOG_TOLERANCE * measured,
             float(sent) / plan.mean_gradients,
-            self._time_shares(variables) if self._work.problem else {},
             marked,
         )
-
-    def _time_shares(self, variables: dict[str, Floats]) -> dict[str, float]:
-        """Return the time categories, with a merged gradient split into its parts."""
-
-        def total(name: str) -> Floats:
-            seconds: Floats = np.nansum(variables[name], axis=1)
-            return seconds
-
-        slowed, unslowed = self._samples.means, self._samples.seconds.mean(axis=1)
-        gradients = total("compute") / (slowed + self._overheads)
-        totals = {name: total(name) for name in ("waiting", "transfer", "update")} | {
-            "compute": gradients * unslowed,
-            "injected": gradients * (slowed - unslowed),
-            "group": gradients * self._overheads,
-        }
-        duration = total("duration").sum()
-        return {name: float(each.sum() / duration) for name, each in totals.items()}
 
     def _seconds_per_step(self, run: TimingRun, variables: dict[str, Floats]) -> float:
         """Return the time in which the workers take one simulated step each."""

@@ -144,12 +144,11 @@ def simulate(
     trial = structs.replace(
         trial,
         ranks_per_worker=1,
+        problem=structs.replace(trial.problem, batch=1),
         optimizer=structs.replace(trial.optimizer, schedule=ScheduleSpec()),
         compute=ComputeSpec(mode="emulated", seconds=1.0),  # `durations` replace it
         slowdown=SlowdownSpec(),
     )
-    if problem in (PROBLEM, MARKED_PROBLEM):
-        trial = structs.replace(trial, problem=structs.replace(trial.problem, batch=1))
     shared = SharedState(problem, replayed=[*map(ReplayedTimes, durations[:workers])])
     run = TimingRun(steps, [0] * workers)
     speeds = 1 / durations[:workers].mean(axis=1)

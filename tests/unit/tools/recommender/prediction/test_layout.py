@@ -38,7 +38,7 @@ def test_memory_of_a_site_or_an_unknown_gpu_is_not_checked():
         Conditions(16, profile="nvlink-efa", parameters="70B"),
         Conditions(nodes=2, gpus_per_node=2, parameters="70B", gradient_time=1.0),
     ):
-        assert not layout.describe_sharding(conditions)
+        assert layout.model_of(conditions).gpu is None
 
 
 @pytest.mark.parametrize("is_imported", [False, True])

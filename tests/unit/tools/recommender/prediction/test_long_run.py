@@ -70,7 +70,7 @@ def few_entrants(monkeypatch):
 
 def run(command, capsys):
     with pytest.raises(SystemExit) as ended:
-        sys.exit(dispatch.main(["recommend", "-j", "1", *shlex.split(command)]))
+        sys.exit(dispatch.main(["recommend", *shlex.split(command)]))
     return ended.value.code, *capsys.readouterr()
 
 
@@ -256,16 +256,13 @@ def test_map_has_the_answers_of_single_predictions(capsys):
         ("--ranks 4 --congestion 30", "is not TIME:SHARE"),
         ("--ranks 4 --script k.csv", "was not written by recommend"),
         ("--ranks 4 --script a.py --json a.py", "different files"),
-        ("--ranks 4 --script a.py --no-tune", "needs the prediction"),
-        ("--ranks 4 --tokens 1B --no-tune", "--tokens is for the prediction"),
-        ("--ranks 4 --efficiency k.csv --tune-on proxy", "--efficiency is for the"),
+        ("--ranks 4 --script a.py --map slow,ranks", "remove --map"),
         ("--ranks 4 --efficiency missing.csv", "missing.csv"),
         ("--ranks 4 --efficiency damaged.csv", "damaged.csv"),
         ("--ranks 4 --set algorithm.every=8", "name no algorithm"),
         ("--ranks 4 --set algorithm.kind=dilocco", "did you mean"),
         ("--nodes 1 --profile nvlink-efa --parameters 70B", "does not fit on 8 GPUs"),
         ("--nodes 8 --profile nvlink-efa --parameters 1T", "does not fit on 64 GPUs"),
-        ("--nodes 2 --profile nvlink-efa --parameters 70B --no-tune", "not fit"),
     ],
 )
 def test_rejects_bad_input(arguments, said, capsys):
@@ -288,7 +285,7 @@ def test_reads_a_spreadsheet_and_names_rows_for_other_workers(capsys):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("few_entrants")
-def test_study_with_tokens_is_measured_but_not_trained(capsys):
+def test_study_is_measured_but_not_trained(capsys):
     Path("mine.toml").write_text(SOFTMAX_STUDY.partition("[measure]")[0])
     command = "--ranks 4 --study mine.toml --tokens 1B --gradient-time 1 --slow 3:2"
     status, out, _ = run(

@@ -8,12 +8,13 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.study import read_study
-from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.spec.trial import SlowdownSpec
 from dsgd_bench.study.simulation import simulate_search_run
 from dsgd_bench.tools.recommender.timing import compression, merged_steps, steady_state
 from dsgd_bench.tools.sample_factors.regime import measure_regime
 from dsgd_bench.trace.merging import assemble
+from dsgd_bench.trial.groups.slowest_member import SlowestMember
 
 GIGABYTE = 10**9
 
@@ -45,7 +46,11 @@ def measure(trial):
     """Time a trial on the stand-in model, as the plans of a prediction are."""
     model = compression.ExchangedModel(GIGABYTE, GIGABYTE // 4)
     payload = compression.payload_of(trial.algorithm, model, trial.network)
-    samples = merged_steps.sample_gradients(trial)
+    unslowed = structs.replace(trial, slowdown=SlowdownSpec())
+    members = [SlowestMember(unslowed, worker) for worker in range(trial.ranks)]
+    steps = range(merged_steps.SAMPLED_STEPS)
+    seconds = np.array([[member.seconds(step) for step in steps] for member in members])
+    samples = merged_steps.with_slowdowns(trial, seconds)
     work = steady_state.Work(payload, samples, np.zeros(trial.ranks))
     return steady_state.measure(trial, work)
 
@@ -144,11 +149,3 @@ def test_every_algorithm_has_a_cost_independent_of_links_and_period(monkeypatch)
             state = measure(make_trial(algorithm, transfer))
             assert 1 <= state.step_seconds < math.inf, kind
         assert events[-1] < 2 * events[-2], kind
-
-
-def test_trial_without_gradient_time_is_rejected():
-    trial = make_trial({"kind": "allreduce"}, 1.0)
-    with pytest.raises(ConfigError, match="emulated gradient time"):
-        steady_state.measure_trial(
-            structs.replace(trial, compute=type(trial.compute)())
-        )

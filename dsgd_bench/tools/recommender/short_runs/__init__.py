@@ -1,1 +1,0 @@
-"""Rankings from short training runs in the simulator."""
