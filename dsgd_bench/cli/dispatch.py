@@ -59,6 +59,9 @@ internal: the suite launches them on ranks."""
 RANK_COMMANDS = ("run", "probe", "worker", "check-rank", "doctor-rank", "bench-rank")
 """The commands whose processes form one MPI job if a launcher starts them."""
 
+STUDY_COMMANDS = ("run", "simulate", "submit", "tune", "efficiency", "papers", "smoke")
+"""The commands that start a study."""
+
 MAIN_COMMANDS = {
     "smoke": "check the installation",
     "new": "write a study, machine file, algorithm or problem to edit",
@@ -141,6 +144,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = parser(argv[0] if argv else "").parse_args(argv)
         arguments.command_words = tuple(argv)
         environment.check_working_directory()
+        if argv[0] in STUDY_COMMANDS:
+            environment.reject_torchrun(argv)
         if argv[0] not in RANK_COMMANDS:
             _warn_of_copies(argv[0])
         status = int(arguments.handler(arguments))

@@ -17,7 +17,9 @@ HEADINGS = (
 )
 
 
-def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
+def print_job_table(
+    groups: Sequence[TrialGroup], stop_margin: float, *, with_totals: bool
+) -> None:
     """Print the jobs, their cost, and warnings about their time limits."""
     from rich.text import Text
 
@@ -37,14 +39,16 @@ def print_job_table(groups: Sequence[TrialGroup], stop_margin: float) -> None:
         )
     console = create_console()
     console.print(table)
-    for line in (*_describe_totals(groups), *_describe_assumptions(groups)):
+    totals = describe_totals(groups) if with_totals else ()
+    for line in (*totals, *_describe_assumptions(groups)):
         console.print(line, soft_wrap=True)
     for group in groups:
         if warning := group.time_limit_warning(stop_margin):
             console.print(f"warning: {warning}", soft_wrap=True)
 
 
-def _describe_totals(groups: Sequence[TrialGroup]) -> Iterator[str]:
+def describe_totals(groups: Sequence[TrialGroup]) -> Iterator[str]:
+    """Yield the cost of all jobs together, in one line for each resource."""
     work = pluralize(sum(len(group.trials) for group in groups), "trial")
     if any(group.plan for group in groups):
         work = pluralize(len(groups), "job")

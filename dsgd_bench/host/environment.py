@@ -2,8 +2,10 @@
 
 import os
 import re
+import shlex
 import sys
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -41,6 +43,12 @@ RANK_VARIABLES = (
 
 UNSIZED_RANK_VARIABLES = ("PMI_ID", "PMIX_RANK", "PALS_RANKID", "ALPS_APP_PE")
 """Rank variables of the launchers that leave it to MPI to report the world size."""
+
+TORCHRUN_VARIABLE = "TORCHELASTIC_RUN_ID"
+"""Variable that torchrun sets in every process that it starts."""
+
+TORCHRUN_STOP_SECONDS = 20.0
+"""Time in which torchrun should stop a node's processes, once the first has failed."""
 
 MINIMUM_VALUES = dict.fromkeys(
     (*WORLD_SIZE_VARIABLES, *job_env.variable_names("nodes"), *THREAD_VARIABLES), 1
@@ -185,6 +193,37 @@ def launcher_rank() -> int | None:
     variables = _launcher_variables()
     ranks = (read_integer(name, variables) for name in RANK_VARIABLES)
     return next((rank for rank in ranks if rank is not None), None)
+
+
+def reject_torchrun(words: Sequence[str] = ()) -> None:
+    """Reject a study under torchrun, whose processes would each run a copy of it.
+
+    `words` are the arguments of the command, if the study comes from one.
+
+    Raises
+    ------
+    LaunchError
+        With the command that starts the same number of ranks.
+    """
+    if TORCHRUN_VARIABLE not in os.environ:
+        return
+    if read_integer("LOCAL_RANK"):
+        # Failing now would repeat the message, or have the first process killed.
+        time.sleep(TORCHRUN_STOP_SECONDS)
+    per_node = read_integer("LOCAL_WORLD_SIZE") or 1
+    ranks = read_integer("WORLD_SIZE") or per_node
+    nodes = ranks // per_node
+    hosts = {1: "localhost", 2: "HOST1,HOST2"}.get(nodes, f"HOST1,...,HOST{nodes}")
+    remedy, study = "start this program once, without torchrun", "run sweep"
+    if words and words[0] == "run":
+        remedy, study = "use mpiexec or srun", shlex.join(words)
+    elif words:
+        remedy = f"start `dsgd-bench {shlex.join(words)}` once, without torchrun"
+    raise LaunchError(
+        "torchrun cannot start a study, because each of its processes would run a "
+        f"copy: {remedy}. This command runs the ranks on your hosts: mpiexec -hosts "
+        f"{hosts} -ppn {per_node} -n {ranks} dsgd-bench {study}"
+    )
 
 
 def launcher_mismatch_message(

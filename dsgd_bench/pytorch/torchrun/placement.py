@@ -9,9 +9,6 @@ from typing import NamedTuple, Self
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.host import environment
 
-RUN_VARIABLE = "TORCHELASTIC_RUN_ID"
-"""Environment variable that torchrun sets in every process that it starts."""
-
 JOIN_VARIABLE, JOIN_SECONDS = "DSGD_BENCH_JOIN_SECONDS", 600
 """Variable and default of the time for which a rank waits for the others to join."""
 
@@ -25,7 +22,7 @@ AGENT_COMMAND = re.compile(rb"(^|[/\0])(torchrun|torch\.distributed\.(run|launch
 
 def is_active() -> bool:
     """Return whether torchrun has started this process or one of its ancestors."""
-    return RUN_VARIABLE in os.environ
+    return environment.TORCHRUN_VARIABLE in os.environ
 
 
 def has_shared_store() -> bool:

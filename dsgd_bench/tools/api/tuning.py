@@ -75,6 +75,7 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
     """
     from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
+    environment.reject_torchrun()
     environment.check_working_directory()
     machine_spec = Machine() if machine is None else config.read_machine(machine)
     changes = {} if ranks is None else {"study.ranks": ranks}

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+import dsgd_bench as db
 from dsgd_bench.batch.slurm import step
 from dsgd_bench.cli import dispatch
 from dsgd_bench.host import environment
@@ -104,3 +105,34 @@ def test_ranks_launched_from_an_interactive_shell_are_ranks(set_variables):
 def test_a_script_under_srun_pty_is_a_rank():
     with task("-c", "read; echo; read") as variables:
         assert not step.shell_variables(variables)
+
+
+@pytest.fixture
+def torchrun(monkeypatch, tmp_path):
+    """Be torchrun's first process of 2 x 4, in a folder that must stay empty."""
+    variables = {"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "4", "WORLD_SIZE": "8"}
+    for name, value in (variables | {"TORCHELASTIC_RUN_ID": "none"}).items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.chdir(tmp_path)
+    yield "mpiexec -hosts HOST1,HOST2 -ppn 4 -n 8 dsgd-bench run"
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("run smoke --results mine", "simulate sweep", "tune smoke", "smoke"),
+        *("submit sweep --machine slurm-cpu", "efficiency smoke", "papers"),
+    ],
+)
+def test_torchrun_starts_no_study_by_a_command(line, torchrun, capsys):
+    assert dispatch.main(line.split()) == 2
+    (message,) = capsys.readouterr().err.splitlines()
+    assert torchrun in message
+    assert f"dsgd-bench {line}" in message
+
+
+@pytest.mark.parametrize("function", ["run", "simulate", "tune", "efficiency"])
+def test_torchrun_starts_no_study_from_python(function, torchrun):
+    with pytest.raises(db.LaunchError, match=torchrun):
+        getattr(db, function)("smoke")
