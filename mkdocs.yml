@@ -25,7 +25,7 @@ nav:
       - Your algorithm: docs/how-to/plugins.md
       - Study files: configs/README.md
   - Clusters:
-      - Slurm: docs/how-to/cluster.md
+      - Clusters: docs/how-to/cluster.md
       - Machine files: jobs/README.md
       - GPUs: docs/how-to/gpu.md
       - MPI and troubleshooting: docs/how-to/troubleshooting.md
