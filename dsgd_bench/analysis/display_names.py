@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config import naming
@@ -74,9 +74,19 @@ def name_rows(entries: Sequence[Entry]) -> list[str]:
     for (family, _), members in families.items():
         short_labels |= _shorten_labels(family, members)
 
+    for index, entry in enumerate(entries):
+        if entry.trial.cell.is_ddp_hook:
+            short_labels[index] = _label_hook(short_labels[index])
+
     names = [name_label(short_labels[index]) for index in range(len(entries))]
     without_hashes = [_remove_hashes(name) for name in names]
     return without_hashes if len(set(without_hashes)) == len(set(names)) else names
+
+
+def _label_hook(label: str) -> str:
+    """Return the label of a trial of PowerSGD as that of all-reduce with DDP's hook."""
+    parts = [part for part in label.split(", ")[1:] if not part.startswith("start ")]
+    return ", ".join([BASELINE, "PowerSGD hook", *parts])
 
 
 def _remove_hashes(name: str) -> str:

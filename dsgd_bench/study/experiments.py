@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import (
     Study,
     Trial,
 )
-from dsgd_bench.study import plan, problem_cache, requested_gpus
+from dsgd_bench.study import plan, powersgd_hook, problem_cache, requested_gpus
 from dsgd_bench.sweep.experiment import (
     ROW_KEYS,
     Experiment,
@@ -116,14 +116,19 @@ def read_experiment(
         max_repeats=0 if is_raced else max_repeats,
         row_keys=row_keys,
     )
-    if is_raced:
-        raced = []
-        for members in group_by(candidates, experiment.identify_condition):
-            is_largest = members[0].mpi_ranks == experiment.largest_size
-            has_race = is_largest or experiment.races_all_sizes
-            raced += _with_plain_ddp(members) if has_race else members
-        experiment = replace(experiment, candidates=tuple(raced))
-    return experiment
+    return _with_ddp(experiment) if is_raced else experiment
+
+
+def _with_ddp(experiment: Experiment) -> Experiment:
+    """Add plain DDP to each race, and its PowerSGD hook to those of a workload."""
+    raced, hooks = [], []
+    for members in group_by(experiment.candidates, experiment.identify_condition):
+        is_largest = members[0].mpi_ranks == experiment.largest_size
+        has_race = is_largest or experiment.races_all_sizes
+        raced += _with_plain_ddp(members) if has_race else members
+        if experiment.races_all_sizes:
+            hooks += powersgd_hook.list_hooks(members)
+    return replace(experiment, candidates=tuple(raced), hooks=tuple(hooks))
 
 
 def _choose_target_steps(study: Study) -> int:

@@ -26,7 +26,7 @@ class ProblemOutline(ProblemExtras):
         self.samples, self.held = problem.samples, problem.held
         self.dimension, self.dtype = problem.dimension, problem.dtype
         self.data_bytes, self.labels = problem.data_bytes, problem.labels
-        self.metric = problem.metric
+        self.metric, self.shapes = problem.metric, problem.shapes
         self.samples_validation = problem.samples_validation
         self.preprocessing = problem.preprocessing
         self.can_run = problem.can_run

@@ -47,6 +47,8 @@ class Experiment:
         The trials that train whatever the probes show.
     candidates : tuple of Trial
         The forms among which the plan chooses, on the first of `repeats` seeds.
+    hooks : tuple of Trial
+        The forms of DDP's PowerSGD hook, which join a race on slow links.
     selection : str
         Whether the best form of all ``rows`` trains, only those of the ``contenders``,
         or the candidates ``race``.
@@ -72,6 +74,7 @@ class Experiment:
 
     fixed: tuple[Trial, ...] = ()
     candidates: tuple[Trial, ...] = ()
+    hooks: tuple[Trial, ...] = ()
     repeats: int = 1
     selection: Literal["rows", "contenders", "race"] = "rows"
     races_all_sizes: bool = True

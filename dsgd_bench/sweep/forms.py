@@ -38,6 +38,10 @@ class Form:
         The longest budget that a race may give it.
     transfer_ratio : float or None
         The measured transfer time of the model over the time of a gradient.
+    exposed_ratio : float
+        A lower bound on that ratio, from the time that all-reduce adds to its steps.
+    condition : hashable
+        `Experiment.identify_condition` of its candidate, before the pilot's values.
     is_required : bool
         Whether its family trains whatever the prediction is.
     """
@@ -48,6 +52,8 @@ class Form:
     samples: float
     max_samples: float = math.inf
     transfer_ratio: float | None = None
+    exposed_ratio: float = 0.0
+    condition: Hashable = None
     is_required: bool = False
 
     @property
@@ -68,7 +74,12 @@ class Form:
     @property
     def is_all_reduce(self) -> bool:
         """Whether it is on all-reduce's side."""
-        return ALGORITHMS[self.trial.algorithm.kind].is_all_reduce
+        return self.is_hook or ALGORITHMS[self.trial.algorithm.kind].is_all_reduce
+
+    @property
+    def is_hook(self) -> bool:
+        """Whether it is all-reduce with DDP's PowerSGD hook."""
+        return self.trial.cell.is_ddp_hook
 
     @property
     def is_control(self) -> bool:

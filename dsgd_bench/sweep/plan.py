@@ -96,9 +96,13 @@ def _decide(
         and has_both_sides
     ):
         calibration = calibrations[index]
-        entries = yield from contest.race_condition(
-            forms, calibration, experiment.repeats
+        hooks, crashed = yield from probes.predict_hooks(
+            forms, experiment, calibrations
         )
+        entries = yield from contest.race_condition(
+            [*forms, *hooks], calibration, experiment.repeats
+        )
+        entries.omitted.extend(crashed)
         for side, level in entries.levels.items():
             levels[*place, side] = level
         return entries

@@ -114,7 +114,8 @@ def _with_first_rate(
     growth = _compare_batches(linked, reference)
     lr = reference.optimizer.lr * math.sqrt(min(growth, MAX_RATE_GROWTH))
     momentum, nesterov = reference.optimizer.momentum, reference.optimizer.nesterov
-    is_rival = not ALGORITHMS[linked.algorithm.kind].is_all_reduce
+    is_exact = ALGORITHMS[linked.algorithm.kind].is_all_reduce
+    is_rival = not (is_exact or linked.cell.is_ddp_hook)
     if is_rival and optimizer.kind != "sgd":
         lr = ADAM_RIVAL_FACTOR * reference.optimizer.lr * growth**0.25
     elif is_rival and (search := _find_shipped(linked)):

@@ -7,6 +7,7 @@ until it is one that was measured. All slowdowns, targets and seeds share a prob
 
 import math
 from collections.abc import Sequence
+from statistics import median
 from typing import NamedTuple
 
 from msgspec import structs
@@ -45,6 +46,9 @@ from dsgd_bench.sweep.step_prediction import predict_step
 
 PROBE_LR = 1e-4
 
+MIN_HOOK_RATIO = 4
+"""PowerSGD can win once a transfer in 16 bits takes more than so many gradients."""
+
 
 class Probed(NamedTuple):
     """Each accumulation in its faster number format, and the rivals that crash."""
@@ -76,6 +80,24 @@ def predict_forms(
         probed.forms.extend(forms)
         probed.omitted.extend(omitted)
     return probed
+
+
+def predict_hooks(
+    forms: Sequence[Form], experiment: Experiment, calibrations: Sequence[Calibration]
+) -> Stage[Probed]:
+    """Probe the PowerSGD hook in the condition of some forms, if its links are slow."""
+    flat = [form for form in forms if not form.trial.cell.is_per_node]
+    # Neither all-reduce nor a parameter server times an all-reduce on its own.
+    ratios = [form.transfer_ratio for form in flat if form.transfer_ratio]
+    ratio = median(ratios) if ratios else max(form.exposed_ratio for form in flat)
+    dtype, condition = flat[0].trial.problem.dtype, flat[0].condition
+    ratio *= communication.sent_fraction({communication.KEY: "bfloat16"}, dtype)
+    if ratio <= MIN_HOOK_RATIO:
+        return Probed([], [])
+    hooks = [
+        x for x in experiment.hooks if experiment.identify_condition(x) == condition
+    ]
+    return (yield from predict_forms(hooks, experiment, calibrations))
 
 
 def _with_written_budget(family: Sequence[Trial]) -> Sequence[Trial]:
@@ -174,6 +196,7 @@ def _predict(
 ) -> Form:
     """Return a form with the settings for its links, from the probe of its family."""
     family, gradient = identify_family(trial), timing.gradient / probed_count
+    condition = experiment.identify_condition(trial)
     linked = _with_measured_links(trial, timing, gradient, is_own=bool(calibration))
     max_samples = math.inf
     if calibration:
@@ -193,11 +216,15 @@ def _predict(
         samples = form_choice.predict_samples(linked, protocol) * timing.epoch_samples
 
     step_samples = priors.count_workers(trial) * trial.mean_step_batch
-    transfer_ratio = None
+    transfer_ratio, exposed_ratio = None, 0.0
+    unit = search_fit.count_transfers(trial) * gradient
     if timing.all_reduce and gradient:
-        transfer_ratio = (
-            timing.all_reduce / search_fit.count_transfers(trial) / gradient
+        transfer_ratio = timing.all_reduce / unit
+    if ALGORITHMS[trial.algorithm.kind].is_all_reduce and gradient:
+        sent = communication.sent_fraction(
+            trial.algorithm.settings, trial.problem.dtype
         )
+        exposed_ratio = (timing.step - timing.gradient - timing.update) / sent / unit
     return Form(
         trial,
         family,
@@ -205,6 +232,8 @@ def _predict(
         samples=samples,
         max_samples=max_samples,
         transfer_ratio=transfer_ratio,
+        exposed_ratio=exposed_ratio,
+        condition=condition,
         is_required=_is_required(trial, experiment),
     )
 

@@ -140,7 +140,7 @@ class Race:
         Raises
         ------
         FailedRunError
-            If a run has failed, unless its row is a rival that has never finished one.
+            If a run has failed, unless a rival or the hook has never finished one.
         """
         count = 0
         while True:
@@ -211,6 +211,8 @@ class Race:
         if form.has_open_rate:
             steps = (-1, 1, -2, -3) if self._is_unstable(leader) else (-1, 1)
             arms = [Arm(form, level + x) for x in steps if abs(level + x) <= MAX_LEVEL]
+        if form.is_hook:
+            arms.append(self._find_uncompressed(side, leader))
         others = []
         # A leader that cannot reach the target has refuted its prediction.
         has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
@@ -231,6 +233,14 @@ class Race:
                 others.append(other)
         # A rate that is too high or too low for the leader is likely so for the others.
         return arms + [Arm(x, level if x.has_open_rate else 0) for x in others]
+
+    def _find_uncompressed(self, side: Side, hook: Arm) -> Arm:
+        """Return the best arm without the hook, whose need for samples is a guess."""
+        forms = [form for form in side.forms if not form.is_hook]
+        tried = [arm for arm, own in self.attempts.items() if own and arm.form in forms]
+        if not tried:
+            return Arm(sort_by_time(forms)[0])
+        return min(tried, key=lambda arm: self.measure_lag(arm, hook))
 
     def measure_lag(self, arm: Arm, leader: Arm) -> float:
         """Return the mean logarithm of an arm's times over the leader's."""
@@ -293,7 +303,7 @@ class Race:
         row = arm.form.trial.cell.row or arm.form.family
         forms = [x for x in side.forms if (x.trial.cell.row or x.family) == row]
         has_finished = any(x.form in forms and self.attempts[x] for x in self.attempts)
-        if arm.form.is_all_reduce or has_finished:
+        if (arm.form.is_all_reduce and not arm.form.is_hook) or has_finished:
             raise FailedRunError(run.failure)
         self.crashed.append(arm.form.omit(run.failure, FAILURE_CAUSE))
         side.forms = [form for form in side.forms if form not in forms]

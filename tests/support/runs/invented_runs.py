@@ -105,11 +105,12 @@ class Model:
 
     def time_step(self, trial):
         gradients = GRADIENT_SECONDS * trial.compute.accumulation
-        transfer = self.transfers.get(name_row(trial), 0.0) / (1 + is_narrow(trial))
+        all_reduce = self.transfers.get(name_row(trial), 0.0)
+        transfer = all_reduce / (1 + is_narrow(trial))
         step = gradients + transfer
         if trial.algorithm.kind == "osgp":
             step = max(gradients, transfer)
-        return Timing(step, gradients, 0.0, transfer, 0.0, EPOCH)
+        return Timing(step, gradients, 0.0, all_reduce, 0.0, EPOCH)
 
     def train(self, trial):
         budget = trial.budget.samples or trial.budget.epochs * EPOCH

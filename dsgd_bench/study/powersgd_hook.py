@@ -1,0 +1,67 @@
+"""The trials that stand for DDP with PyTorch's PowerSGD hook in a workload's race."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec import structs
+
+from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.validation.checks import check_trial
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
+from dsgd_bench.spec import own_batch
+from dsgd_bench.spec.trial import AlgorithmSpec, Trial
+from dsgd_bench.study import problem_cache
+
+KIND = "powersgd"
+
+EARLIEST_START = 2
+"""The hook compresses only after DDP has formed its buckets, in two plain steps."""
+
+
+def list_hooks(condition: Sequence[Trial]) -> list[Trial]:
+    """Return the hook at each batch of all-reduce; none where it cannot compress.
+
+    A study that names PowerSGD itself compares it with all-reduce, as a rival.
+    """
+    if any(trial.algorithm.kind == KIND for trial in condition):
+        return []
+    hooks = {}
+    for trial in condition:
+        is_ddp = trial.algorithm.kind in (BASELINE, OVERLAPPED_BASELINE)
+        if is_ddp and _can_compress(hook := _with_hook(trial)):
+            hooks[trial_id(hook)] = hook
+    return list(hooks.values())
+
+
+def _with_hook(trial: Trial) -> Trial:
+    algorithm = ALGORITHMS[KIND]
+    settings: dict[str, Any] = {key: x for key, (_, x) in algorithm.settings.items()}
+    settings["start"] = EARLIEST_START
+    for key, value in trial.algorithm.settings.items():
+        if key in own_batch.REPLACED_KEYS:
+            settings[key] = value
+    cell = structs.replace(
+        trial.cell,
+        row=KIND,
+        addition=trial.cell.addition or "form",
+        is_wide=False,
+        is_ddp_hook=True,
+    )
+    spec = AlgorithmSpec(KIND, settings, algorithm.rule)
+    return structs.replace(trial, algorithm=spec, cell=cell)
+
+
+def _can_compress(hook: Trial) -> bool:
+    is_padded = hook.compute.parameters or (hook.network and hook.network.wire_bytes)
+    if is_padded or hook.ranks == 1:
+        return False
+    try:
+        check_trial(hook)
+    except ConfigError:
+        return False
+    shapes = problem_cache.outline_problem(hook).shapes
+    if () in shapes:  # PyTorch's hook fails on a scalar parameter
+        return False
+    return sent_fraction(shapes, hook.algorithm.settings["r"], by_layer=True) < 1
