@@ -234,7 +234,8 @@ class _Rehearsal:
     def _guess_race_run(self, trial: Trial, predicted: Run) -> Run:
         first = self._first_runs.setdefault(_identify_form(trial), trial)
         # Luck that favors the sides in turn keeps the interval wide.
-        turn = trial.repeat + ALGORITHMS[trial.algorithm.kind].is_all_reduce
+        is_exact = ALGORITHMS[trial.algorithm.kind].is_all_reduce
+        turn = trial.repeat + (is_exact or trial.cell.is_ddp_hook)
         budget, samples = self._count_samples(trial), predicted.samples
         if trial.origins.get("budget") != "race":  # it is meant to suffice
             samples = min(samples, STOPPED_BUDGET * budget)
