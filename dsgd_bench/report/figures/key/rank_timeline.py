@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.metrics.run_record import SPANS, RunMetrics
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer import main_table
@@ -65,8 +66,13 @@ class Interval(NamedTuple):
 def choose_timeline(
     columns: Sequence[Column], traces: Mapping[str, Path]
 ) -> Timeline | None:
-    """Return the pair with the largest speedup among those that have their traces."""
+    """Return the pair with the largest speedup among those that have their traces.
+
+    A condition whose ranking is unreliable is drawn only if no other has a result.
+    """
     shown = main_table.select_columns(columns)
+    lacking = Outcome.UNRELIABLE, Outcome.NO_WINNER
+    shown = [x for x in shown if x.verdict.result.outcome not in lacking] or shown
     for column in sorted(shown, key=lambda x: -(x.verdict.result.speedup or 0.0)):
         result, runs = column.verdict.result, []
         for config in filter(None, (result.baseline, result.rival)):

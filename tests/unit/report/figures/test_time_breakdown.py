@@ -56,3 +56,16 @@ def test_the_time_line_fills_its_window_for_each_rank(slowed):
         covered = sum(x.end - x.start for x in intervals if x.rank == rank)
         assert covered == pytest.approx(timeline.end - timeline.start)
     assert {x.rank for x in intervals if x.span == "injected"} == {0}
+
+
+def test_the_time_line_is_of_a_condition_with_a_result(tmp_path, any_trace_is_valid):
+    for factor in 2.0, 10.0:
+        for kind in "allreduce", "adpsgd":
+            trial = synthetic.make_trial(kind, factor=factor, seconds=24.0)
+            trace = synthetic.make_trace(trial, moments=200)
+            if (kind, factor) == ("allreduce", 10.0):
+                trace["cpu_interval"][...], trace["steal"][...] = 1.0, 0.9
+            synthetic.save(trace, tmp_path / "toy")
+    (study,) = report.read_report(tmp_path / "toy").studies
+    timeline = rank_timeline.choose_timeline(study.columns, study.traces)
+    assert {run.trial.slow_factor for _, run, _ in timeline.runs} == {2.0}

@@ -76,6 +76,8 @@ def test_control_warning_precedes_all_studies():
         page_body(make_study(make_runs()), needless), "second:", warning, "<section"
     )
     assert page_body(needless).count(warning) == 1
+    earlier = replace(needless, is_earlier=True)
+    assert_order(page_body(make_study(make_runs()), earlier), "</section>", warning)
     notebook = html.unescape(page.render_summary([needless]))
     assert_order(notebook, warning, "Seconds to reach", "<table>")
 
