@@ -9,7 +9,7 @@ import math
 import shutil
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
@@ -35,6 +35,7 @@ from dsgd_bench.study.reuse.disturbed_trials import has_ended
 from dsgd_bench.study.reuse.superseding import move_aside
 from dsgd_bench.study.run_reader import read_run
 from dsgd_bench.sweep import plan
+from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.sweep.stages import (
     Batch,
     FailedRunError,
@@ -103,10 +104,11 @@ def run_sweep(
         If an earlier run has failed or was stopped.
     """
     experiment = read_experiment(study, confirms=confirms, max_repeats=max_repeats)
-    driver = Driver(study, place)
-    driver.drive(plan.sweep(experiment))
-    driver.outcome.planned = driver.answer.trials
-    return driver.outcome, driver.answer
+    return Driver(study, place).sweep(experiment)
+
+
+class OutdatedRunError(Exception):
+    """A run that the plan has already received is to be repeated."""
 
 
 class Driver:
@@ -131,6 +133,17 @@ class Driver:
         self._has_raced_anew = False
         self._counts = dict.fromkeys(Purpose, 0)
         self._given_up: list[TrialFolder] = []
+        self._notes: set[str] = set()
+
+    def sweep(self, experiment: Experiment) -> tuple[StudyOutcome, Study]:
+        """Drive the whole plan; see `run_sweep`."""
+        while True:
+            with suppress(OutdatedRunError):  # it starts again, as after a stop
+                self.drive(plan.sweep(experiment))
+                break
+            self._counts = dict.fromkeys(Purpose, 0)
+        self.outcome.planned = self.answer.trials
+        return self.outcome, self.answer
 
     def drive(self, stage: Stage[Result]) -> Result | None:
         """Run a stage; return its result, unless a trial of the answer has none."""
@@ -144,7 +157,9 @@ class Driver:
     def obtain(self, batch: Batch) -> list[Run] | None:
         """Run the trials of a batch that have not finished, and return all runs."""
         for note in batch.notes:
-            self._place.announce(note)
+            if note not in self._notes:
+                self._place.announce(note)
+            self._notes.add(note)
         if batch.purpose is Purpose.ANSWER:
             return self._obtain_answer(batch)
         # Only the runs of the answer are worth the space of their models.
@@ -184,6 +199,10 @@ class Driver:
                 number = f"{SILENT[purpose]}, run {self._counts[purpose]}"
                 text = _describe(trial, runs[name], purpose)
                 self._place.announce(f"{number}: {text}")
+        if purpose is Purpose.RACE:
+            new = [places[name] for name in due if name not in skipped]
+            if any(map(disturbed_trials.set_aside_early_runs, new)):
+                raise OutdatedRunError
         return runs
 
     def _prepare_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, str]:

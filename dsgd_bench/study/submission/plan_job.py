@@ -29,7 +29,7 @@ from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.study.ranks import stopping
 from dsgd_bench.study.submission import job_snapshot
-from dsgd_bench.sweep import pilot, plan
+from dsgd_bench.sweep import pilot
 from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.trace import command_record, pending
 
@@ -193,9 +193,7 @@ def drive(request: PlanRequest, place: Place) -> tuple[StudyOutcome, Study] | No
     if request.task == "pilot":
         driver.drive(pilot.calibrate(experiment))
         return None
-    driver.drive(plan.sweep(experiment))
-    driver.outcome.planned = driver.answer.trials
-    return driver.outcome, driver.answer
+    return driver.sweep(experiment)
 
 
 @contextmanager
