@@ -17,6 +17,10 @@ def achieved_bandwidth(run: RunMetrics) -> float | None:
         return None
     sent_bytes = traffic.inter_node_bytes * run.times.gradients
     sent_bytes *= max(1.0, traffic.nic_ratio or 1.0)
+    # A backlog that is sent after the last step takes none of the steps' time.
+    if drained := (traffic.drained or 0.0) + (traffic.server_drained or 0.0):
+        in_steps = (traffic.bytes_out or 0.0) + (traffic.server_out or 0.0)
+        sent_bytes *= in_steps / (in_steps + drained)
     seconds = worker_seconds / run.trial.workers
     return BITS_PER_BYTE * sent_bytes / seconds / run.trial.nodes
 

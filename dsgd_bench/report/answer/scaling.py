@@ -177,7 +177,9 @@ def describe_winners(scaling: Scaling) -> str:
     for (_, before), (column, after) in pairwise(winners):
         if before != after:
             size = pluralize(column.size, column.unit)
-            changes.append(f"from {before} to {after} at {size}")
+            close = [row.name for row in column.verdict.result.close_rivals]
+            remark = f" ({before} stays close)" if before in close else ""
+            changes.append(f"from {before} to {after} at {size}{remark}")
     if changes:
         return f"The winner changes {join_names(changes)}."
     last, name = winners[-1]

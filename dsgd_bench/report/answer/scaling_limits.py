@@ -48,8 +48,12 @@ def describe_limit(scaling: Scaling, points: Sequence[Point]) -> str:
         return ""
     last, unit = evidence[-1], points[0].column.unit
     if limit := find_limit(points):
-        size, causes = pluralize(limit.size, unit), _explain_loss(limit, last)
-        return f"stops scaling at {size}: on {last.size}, it {causes}"
+        larger, clauses = [point for point in evidence if point.size > limit.size], []
+        if timed := [point for point in larger if point.seconds]:
+            clauses.append(f"on {timed[-1].size}, it {_explain_loss(limit, timed[-1])}")
+        if missed := next((point for point in larger if not point.seconds), None):
+            clauses.append(f"on {missed.size}, it {describe_failure(missed.config)}")
+        return f"stops scaling at {pluralize(limit.size, unit)}: {'; '.join(clauses)}"
     text = f"still scales at {pluralize(last.size, unit)}"
     if efficiency := scaling.efficiency(last):
         text += f", with a parallel efficiency of {format_percent(efficiency)} %"
@@ -58,37 +62,26 @@ def describe_limit(scaling: Scaling, points: Sequence[Point]) -> str:
 
 def _explain_loss(small: Point, large: Point) -> str:
     """Return the main factors of the lost efficiency: samples, speed, or both."""
-    if not large.seconds:
-        return describe_failure(large.config)
-    if not (small.seconds and small.throughput and large.throughput):
+    if not (small.seconds and large.seconds and small.throughput and large.throughput):
         return "gains little"
-    slowdown = small.throughput / small.size / (large.throughput / large.size)
-    samples = large.seconds * large.throughput / (small.seconds * small.throughput)
-    causes = [
-        (
-            samples,
-            f"needs {samples:.1f} times as many samples{_name_batch(small, large)}",
-        ),
-        (
-            slowdown,
-            f"processes {format_percent(1 - 1 / slowdown)} % fewer samples/s per"
-            f" {large.column.unit}, {_explain_slowdown(small, large)}",
-        ),
-    ]
-    (first_factor, first), (second_factor, second) = sorted(causes, reverse=True)
-    return f"{first}, and {second}" if second_factor**3 > first_factor else first
-
-
-def _name_batch(small: Point, large: Point) -> str:
-    """Return by how much the samples of one step of all ranks have grown."""
     before, after = small.config.trial, large.config.trial
-    growth = global_batch(after) / global_batch(before)
-    text = f", with {growth:.3g} times the global batch" if growth > 1 else ""
-    if after.accumulation > before.accumulation:
-        text += (
-            f" (to send less, it accumulates {after.accumulation} batches per step"
-            f" instead of {before.accumulation})"
-        )
+    samples = large.seconds * large.throughput / (small.seconds * small.throughput)
+    more_samples = f"needs {samples:.1f} times as many samples"
+    if (growth := global_batch(after) / global_batch(before)) > 1:
+        more_samples += f", with {growth:.3g} times the global batch"
+
+    slowdown = small.throughput / small.size / (large.throughput / large.size)
+    less_speed = (
+        f"processes {format_percent(1 - 1 / slowdown)} % fewer samples/s per"
+        f" {large.column.unit}, {_explain_slowdown(small, large)}"
+    )
+
+    minor, major = sorted([(samples, more_samples), (slowdown, less_speed)])
+    text = f"{major[1]}, and {minor[1]}" if minor[0] ** 3 > major[0] else major[1]
+    if after.accumulation != before.accumulation:
+        batches = f"{after.accumulation} instead of {before.accumulation} batches"
+        purpose = "to send less, " if after.accumulation > before.accumulation else ""
+        text += f" ({purpose}it accumulates {batches} per step)"
     return text
 
 

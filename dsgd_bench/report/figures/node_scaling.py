@@ -14,8 +14,8 @@ from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth, link_rate
 from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
 from dsgd_bench.analysis.winners import median_of_all_runs
-from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer import scaling_limits, setup
+from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.report.answer import scaling_limits
 from dsgd_bench.report.answer.grid import REACHED, describe_outcome
 from dsgd_bench.report.answer.scaling import (
     Point,
@@ -112,10 +112,12 @@ def _plot_condition(
         _plot_panel(axes, scaling, quantity, lines)
 
     characters = int(CHARACTERS_PER_INCH * width)
-    first = configs[0].group.first
-    verb = "simulated" if first.fabric == "virtual" else "measured"
-    machine = setup.describe_machine(scaling.columns)
-    sentences = [f"{name_scaling(scaling)}, {verb} on {machine}."]
+    last = scaling.columns[-1]
+    is_simulated = any(x.group.first.fabric == "virtual" for x in configs)
+    facts = [name_scaling(scaling), "simulated" if is_simulated else "measured"]
+    if last.unit == "node":
+        facts.append(f"{pluralize(last.trial.ranks // last.size, 'rank')} per node")
+    sentences = [f"{', '.join(facts)}."]
     if scaling.winners:
         sentences.append(describe_winners(scaling))
     title = "\n".join(wrapping.fill(text, characters) for text in sentences)
@@ -209,9 +211,10 @@ def _mark_limits(axes: Axes, scaling: Scaling, lines: LineStyles) -> None:
             axes.plot(limit.size, limit.seconds or nan, color=color, **LIMIT_STYLE)
             label = f"stops scaling: beyond this size, {rule}"
             axes.plot([], [], color=style.TEXT_COLOR, label=label, **LIMIT_STYLE)
-        for point in points:
-            if (outcome := describe_outcome(point.config)) != REACHED:
-                untimed.setdefault(outcome, []).append(f"{name} on {point.size}")
+        outcomes = {str(x.size): describe_outcome(x.config) for x in points}
+        for outcome in sorted(set(outcomes.values()) - {REACHED}):
+            sizes = join_names([x for x in outcomes if outcomes[x] == outcome])
+            untimed.setdefault(outcome, []).append(f"{name} on {sizes}")
     add_note(axes, untimed)
 
 

@@ -147,10 +147,18 @@ def test_a_sweep_opens_with_its_large_messages_in_their_best_forms(sizes):
         assert times["all-reduce"] == [6.0, 4.0]
 
 
-@pytest.mark.parametrize(("counted", "bits"), [(None, 800), (0.01, 800), (1.5, 1200)])
-def test_the_bandwidth_has_what_the_nics_counted_beyond_the_payload(counted, bits):
+@pytest.mark.parametrize(
+    ("counts", "bits"),
+    [
+        ({}, 800),
+        ({"nic_ratio": 0.01}, 800),
+        ({"nic_ratio": 1.5}, 1200),
+        ({"bytes_out": 75.0, "drained": 25.0}, 600),
+    ],
+)
+def test_the_bandwidth_has_any_excess_that_nics_counted_but_no_backlog(counts, bits):
     (run,) = on_nodes(2, "allreduce", 1.0, repeats=1)  # two workers, for 0.5 s
-    traffic = TrafficMetrics(inter_node_bytes=100.0, nic_ratio=counted)
+    traffic = TrafficMetrics(inter_node_bytes=100.0, **counts)
     assert achieved_bandwidth(dataclasses.replace(run, traffic=traffic)) == bits
     assert link_rate(run) is None
 
