@@ -1,0 +1,84 @@
+"""The race's PowerSGD takes the steps of PyTorch's hook."""
+
+from math import prod
+
+import numpy as np
+import pytest
+
+from dsgd_bench.arrays.rng import generator
+from dsgd_bench.fabric.virtual.fabric import World
+from dsgd_bench.study.powersgd_hook import EARLIEST_START
+from dsgd_bench.testing.harness import (
+    ScriptedProblem,
+    initial_model,
+    quadratic_gradient,
+    run_rank,
+)
+
+torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
+
+SHAPES = (20, 24), (20,), (10, 3, 3), (8, 8)
+"""A weight, a bias, and two matrices on either side of the limit of compression."""
+
+RANK, STEPS, LR = 4, 7, 0.1
+
+
+class Weights(torch.nn.Module):
+    """A model whose gradient is its input."""
+
+    def __init__(self, start):
+        super().__init__()
+        parts = torch.tensor(start).split([prod(shape) for shape in SHAPES])
+        self.parts = torch.nn.ParameterList(map(torch.reshape, parts, SHAPES))
+
+    def flatten(self):
+        return torch.cat([part.flatten() for part in self.parts])
+
+    def forward(self, gradient):
+        return self.flatten() @ gradient
+
+
+@pytest.fixture
+def process_group():
+    distributed = torch.distributed
+    store = distributed.HashStore()
+    distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    yield
+    distributed.destroy_process_group()
+
+
+def train(fabric):
+    def slope(rank, step, x):
+        noise = generator(step, f"rank {rank}").standard_normal(x.size)
+        return quadratic_gradient(rank, step, x) + noise
+
+    start = initial_model(0, sum(map(prod, SHAPES)))
+    problem = ScriptedProblem(fabric.rank, start, slope)
+    problem.shapes = SHAPES
+    settings = {"r": RANK, "start": EARLIEST_START}
+    return run_rank(fabric, "powersgd", problem=problem, steps=STEPS, settings=settings)
+
+
+@pytest.mark.usefixtures("process_group")
+def test_three_ranks_take_the_steps_of_the_hook_on_their_mean_gradient(monkeypatch):
+    from torch.distributed.algorithms.ddp_comm_hooks import powerSGD_hook
+
+    records = World(3).run(train)
+    first_q = torch.tensor(generator(0, "low rank").standard_normal((24 + 9, RANK)))
+    by_rows = {24: first_q[:24], 9: first_q[24:]}
+    monkeypatch.setattr(torch, "randn", lambda _, rows, *__, **___: by_rows[rows])
+
+    model = Weights(records[0].models[0])
+    wrapped = torch.nn.parallel.DistributedDataParallel(model)
+    state = powerSGD_hook.PowerSGDState(
+        None, RANK, start_powerSGD_iter=EARLIEST_START, min_compression_rate=1
+    )
+    wrapped.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
+    optimizer = torch.optim.SGD(model.parameters(), LR)
+    for step in range(STEPS):
+        optimizer.zero_grad()
+        mean = np.mean([record.gradients[step] for record in records], axis=0)
+        wrapped(torch.tensor(mean)).backward()
+        optimizer.step()
+        expected = model.flatten().detach().numpy()
+        np.testing.assert_allclose(records[0].models[step + 1], expected, atol=1e-10)
