@@ -11,6 +11,11 @@ from dsgd_bench.spec.trial import BudgetSpec, OptimizerSpec, Trial
 ADAMW_KINDS = ("adamw", "torch.optim.AdamW")
 ADAM_KINDS = ("adam", "torch.optim.Adam", *ADAMW_KINDS)
 
+MUON = "torch.optim.Muon"
+
+MUON_DEFAULTS = {"adjust_lr_fn": "match_rms_adamw"}
+"""Scales Muon's update like AdamW's, so that one learning rate suits both."""
+
 TORCH_ADAMW_DECAY = 0.01
 """Default weight decay of ``torch.optim.AdamW``."""
 

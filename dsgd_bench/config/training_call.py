@@ -1,8 +1,12 @@
-"""The training code that the sweep, the standard benchmark and `recommend` print."""
+"""The changes to a DDP script that the sweep, `standard` and `recommend` print.
+
+The script has its own ``model``, ``optimizer``, schedule and loader, and the lines
+create none of these. A sampler needs its ``dataset``, and ``...`` stands for its loop.
+"""
 
 import json
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from dsgd_bench.algorithms import (
@@ -14,21 +18,18 @@ from dsgd_bench.algorithms import (
 )
 from dsgd_bench.algorithms.base import Algorithm
 from dsgd_bench.algorithms.facts import Facts
+from dsgd_bench.spec import communication
 
 LINE_WIDTH, INDENT = 71, "    "
 
-DDP_HOOK = (
-    "from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import (",
-    "        bf16_compress_hook, fp16_compress_hook)",
-    "model.register_comm_hook(None, fp16_compress_hook",
-    '        if model.device_type == "cpu" else bf16_compress_hook)',
-)
-"""The lines that give DDP 16-bit messages; its bfloat16 hook needs NCCL."""
+HOOKS_PACKAGE = "torch.distributed.algorithms.ddp_comm_hooks"
 
 DIFFERENCES_FROM_DDP = (
-    "# Pass the model without DDP. To clip gradients, pass max_grad_norm.",
+    "# Remove your DDP wrapper, and with it .module and no_sync().",
     "# For a checkpoint, call optimizer.gather_state_dict() on all ranks.",
 )
+
+CLIPPING = "# To clip gradients, pass max_grad_norm instead of clip_grad_norm_."
 
 UNEQUAL_STEPS = (
     "The ranks take different numbers of steps: count sampler.steps, and remove"
@@ -62,11 +63,62 @@ def can_shift_work(facts: Facts) -> bool:
     return facts.balances or not _is_in_lockstep(facts)
 
 
-def format_ddp_loop(
-    batch: int, accumulation: int, *, has_peers: bool, counts_tokens: bool
+def format_comment(text: str) -> list[str]:
+    """Return a text as lines of a Python comment."""
+    lines = textwrap.wrap(text, LINE_WIDTH - 2, break_on_hyphens=False)
+    return [f"# {line}" for line in lines]
+
+
+def format_hook(form: Form) -> list[str]:
+    """Return the lines that give DDP the messages of a form of all-reduce, if any."""
+    if form.kind == "powersgd":
+        # The hook starts all-reduces in callbacks, so the ranks may disagree on their
+        # order if two buckets are in flight.
+        arguments = [
+            "None",
+            f"matrix_approximation_rank={form.settings['r']!r}",
+            f"start_powerSGD_iter={form.settings['start']!r}",
+            "min_compression_rate=1",
+        ]
+        return [
+            f"from {HOOKS_PACKAGE} import powerSGD_hook",
+            "def hook(state, bucket):",
+            "    future = powerSGD_hook.powerSGD_hook(state, bucket)",
+            "    future.wait()  # Gloo can hang with two buckets in flight",
+            "    return future",
+            *wrap_call("state = powerSGD_hook.PowerSGDState", arguments),
+            "model.register_comm_hook(state, hook)",
+        ]
+    dtype = communication.sixteen_bit_dtype(form.settings)
+    if not dtype:
+        return []
+    lines = [f"from {HOOKS_PACKAGE} import default_hooks"]
+    if dtype == "float16":
+        return [
+            *lines,
+            "model.register_comm_hook(None, default_hooks.fp16_compress_hook)",
+        ]
+    return [
+        *lines,
+        "def hook(group, bucket):  # on CPUs, DDP rejects the original's name",
+        "    return default_hooks.bf16_compress_hook(group, bucket)",
+        "model.register_comm_hook(None, hook)",
+    ]
+
+
+def format_ddp_changes(
+    form: Form,
+    batch: int,
+    accumulation: int,
+    *,
+    has_peers: bool = True,
+    counts_tokens: bool = False,
 ) -> list[str]:
-    """Return the comments on a loop that keeps DDP, for which ``...`` stands."""
-    lines = [_format_loop(batch, accumulation, counts_tokens=counts_tokens)]
+    """Return the lines for a form of all-reduce that PyTorch's own DDP can run."""
+    lines = ["# Keep your DDP."]
+    if hook := format_hook(form):
+        lines = ["# Keep your DDP, and register this hook once it wraps model.", *hook]
+    lines.append(format_loop(batch, accumulation, counts_tokens=counts_tokens))
     if has_peers and accumulation > 1:
         lines.append("# Run all but the last of them under DDP's no_sync().")
     return lines
@@ -82,26 +134,27 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
     counts_tokens: bool = False,
     has_sampler: bool = False,
     max_grad_norm: float = 0.0,
+    differences: Sequence[str] = (*DIFFERENCES_FROM_DDP, CLIPPING),
 ) -> list[str]:
     """Return the imports and a ``with`` block, in which ``...`` stands for the loop.
 
     `batch` is one rank's micro-batch, and `facts` are those of a plug-in, whose code is
     not loaded. If a loop cannot run the form, the nearest one that it can run is used,
-    and a comment says so.
+    and a comment says so. `differences` are the comments above the block.
     """
     lines, notes = [], []
-    imports = ["from dsgd_bench.pytorch import DistributedOptimizer"]
+    classes = "DistributedOptimizer"
     kind, settings = form.kind, dict(form.settings)
     has_sampler = has_sampler or kind == BALANCED
     if has_sampler:
-        imports = [
-            "from torch.utils.data import DataLoader",
-            "from dsgd_bench.pytorch import BalancedSampler, DistributedOptimizer",
-        ]
+        classes = f"BalancedSampler, {classes}"
         samples = f"{batch} // sequence_length" if counts_tokens else str(batch)
         max_batch = settings.pop("max_batch", None) if kind == BALANCED else None
         lines += format_sampler("dataset", samples, accumulation, max_batch)
-        lines.append("loader = DataLoader(dataset, batch_sampler=sampler)")
+        lines += format_comment(
+            "Give your DataLoader batch_sampler=sampler, in place of its batch_size,"
+            " sampler, shuffle and drop_last."
+        )
         notes.append("Replace scheduler.step() with sampler.step_scheduler(scheduler).")
     if kind == BALANCED:
         kind, settings = _choose_all_reduce(settings)
@@ -129,15 +182,15 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         steps_per_epoch=f"len(loader) // {accumulation}",
         max_grad_norm=f"{max_grad_norm:g}" if max_grad_norm else "",
     )
-    lines += DIFFERENCES_FROM_DDP
+    lines += differences
     lines += wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
-    loop = INDENT + _format_loop(batch, accumulation, counts_tokens=counts_tokens)
+    loop = INDENT + format_loop(batch, accumulation, counts_tokens=counts_tokens)
     if facts and facts.servers(settings, 2):
         notes.append("a server reads no data: divide it among optimizer.workers ranks")
         lines.append(f"{INDENT}if not optimizer.serves:")
         loop = INDENT + loop
-    comments = (line for note in notes for line in textwrap.wrap(note, LINE_WIDTH - 2))
-    return [*imports, *(f"# {comment}" for comment in comments), *lines, loop]
+    comments = [line for note in notes for line in format_comment(note)]
+    return [f"from dsgd_bench.pytorch import {classes}", *comments, *lines, loop]
 
 
 def list_arguments(  # noqa: PLR0913 (the options are keyword-only)
@@ -193,7 +246,8 @@ def _is_in_lockstep(facts: Facts) -> bool:
     return bool(facts.end_together or facts.keeps_step)
 
 
-def _format_loop(batch: int, accumulation: int, *, counts_tokens: bool) -> str:
+def format_loop(batch: int, accumulation: int, *, counts_tokens: bool) -> str:
+    """Return the line that stands for the loop, and says when it steps."""
     size = f"{batch} tokens" if counts_tokens else str(batch)
     batches = f"batch of {size}"
     if accumulation > 1:

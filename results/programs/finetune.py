@@ -5,17 +5,16 @@
 needs root, two idle cores, PyTorch and transformers, and downloads the model. It
 resumes after an interruption. To measure again, delete build/finetune.
 
-The study ``finetune`` runs on two emulated hosts, each on its own core. The code that
-its report prints for the best rival is then pasted into `finetune_rank`, even if
-all-reduce has won. DDP runs in the same script, with the schedule and the accumulation
-of the sweep's best all-reduce. It tries that row's learning rate and two neighbors on
-one seed, and both sides are then timed on three other seeds.
+The study ``finetune`` runs on two emulated hosts, each on its own core. The changes
+that its report prints for each side are then pasted into `finetune_rank`, which has the
+trial's optimizer and schedule. DDP tries the learning rate of the sweep's best
+all-reduce and two neighbors on one seed, and both sides are then timed on three other
+seeds.
 """
 
 import json
 import math
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -58,29 +57,15 @@ CALL_FILE = DATA / "reference/finetune-call.txt"
 
 DDP = "DDP"
 
-DDP_LINES = """\
-from torch.distributed.algorithms.ddp_comm_hooks import default_hooks
-def compress(state, bucket):  # DDP accepts the hook by its own name only with NCCL
-    return default_hooks.bf16_compress_hook(state, bucket)
-model = torch.nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True)
-model.register_comm_hook(None, compress)
-"""
-
-RATE = re.compile(r"(?<=\blr=)[^,)]+")
-"""The learning rate in printed code."""
-
 
 class Task(NamedTuple):
-    """A run of the script with the pasted `code`."""
+    """A run of the script with the pasted `code`, and a schedule of `steps`."""
 
     name: str
     code: str
-    seed: int
-
-    @property
-    def rate(self) -> float:
-        """The learning rate."""
-        return float(RATE.findall(self.code)[0])
+    rate: float
+    steps: int
+    seed: int = TUNING_SEED
 
 
 class Run(NamedTuple):
@@ -154,8 +139,8 @@ def run_sweep() -> None:
     run_on_hosts(*command, f"--set=study.repeats={REPEATS}")
 
 
-def read_answer() -> tuple[list[SweepRow], list[str]]:
-    """Return the best all-reduce and the best rival, and the code printed for each."""
+def read_answer() -> tuple[list[SweepRow], list[Task]]:
+    """Return the best all-reduce and the best rival, and a task that repeats each."""
     folder = WORK / "results" / STUDY
     (study,) = read_report(folder).studies
     (column,) = study.columns
@@ -163,15 +148,18 @@ def read_answer() -> tuple[list[SweepRow], list[str]]:
     if not (result.baseline and result.rival and result.is_over_all_reduce):
         sys.exit(f"the sweep compares no rival with all-reduce: see {folder}")
     printed = [note.text for note in study.overview.notes if note.is_code]
-    rows, codes = [], []
+    rows, tasks = [], []
     for config in result.baseline, result.rival:
-        heading = f"To train as {config.name} did"
+        heading = f"script for {config.name} on"
         own = [x for x in printed if heading in " ".join(x.replace("#", "").split())]
-        if not own:
+        training = config.trial.training
+        if not (own and training and training.budget.samples):
             sys.exit(f"the sweep prints no code for {config.name}: see {folder}")
-        rows.append(summarize_side(result, config, Task(config.name, own[0], 0).rate))
-        codes.append(own[0])
-    return rows, codes
+        rate = float(f"{training.optimizer.lr:.3g}")
+        steps = round(training.budget.samples / training.global_batch)
+        rows.append(summarize_side(result, config, rate))
+        tasks.append(Task(config.name, own[0], rate, steps))
+    return rows, tasks
 
 
 def summarize_side(result: Result, config: ConfigSummary, rate: float) -> SweepRow:
@@ -190,13 +178,6 @@ def summarize_side(result: Result, config: ConfigSummary, rate: float) -> SweepR
     )
 
 
-def write_ddp_code(printed: str, rate: float) -> str:
-    """Return the code that is printed for all-reduce, with our own DDP and rate."""
-    set_up, _ = printed.split("model = torch.nn.parallel.DistributedDataParallel")
-    loop = printed[printed.index("...  #") :]
-    return RATE.sub(f"{rate:.3g}", set_up) + DDP_LINES + loop
-
-
 def run_script(tasks: Sequence[Task], target: float) -> list[Run]:
     """Return the run of each task; those that are not yet stored share one launch."""
 
@@ -213,13 +194,14 @@ def run_script(tasks: Sequence[Task], target: float) -> list[Run]:
     return [stored[task.name, task.rate, task.seed] for task in tasks]
 
 
-def tune_ddp(printed: str, baseline: SweepRow) -> str:
-    """Return DDP's code with the learning rate that reaches the target first."""
-    codes = [write_ddp_code(printed, baseline.rate * x) for x in RATE_FACTORS]
-    runs = run_script([Task(DDP, x, TUNING_SEED) for x in codes], baseline.target)
+def tune_ddp(task: Task, target: float) -> Task:
+    """Return DDP's task with the learning rate that reaches the target first."""
+    rates = [float(f"{task.rate * factor:.3g}") for factor in RATE_FACTORS]
+    tasks = [task._replace(name=DDP, rate=rate) for rate in rates]
+    runs = run_script(tasks, target)
     # The rate does not change the time of a step, so the steps are the quieter measure.
     best = min(runs, key=lambda run: (run.steps, run.final_loss))
-    return codes[runs.index(best)]
+    return tasks[runs.index(best)]
 
 
 def format_seconds(seconds: float) -> str:
@@ -271,15 +253,15 @@ def main() -> None:
     download_model()
     with emulate_hosts():
         run_sweep()
-        (baseline, rival), (baseline_code, rival_code) = read_answer()
-        ddp_code = tune_ddp(baseline_code, baseline)
+        (baseline, rival), (baseline_task, rival_task) = read_answer()
+        ddp_task = tune_ddp(baseline_task, baseline.target)
         tasks: list[Task] = []
         for seed in SEEDS:
-            tasks += Task(DDP, ddp_code, seed), Task(rival.name, rival_code, seed)
+            tasks += ddp_task._replace(seed=seed), rival_task._replace(seed=seed)
         run_script(tasks, baseline.target)
     SWEEP_FILE.unlink(missing_ok=True)
     append_records(SWEEP_FILE, (baseline, rival))
-    CALL_FILE.write_text(f"{rival_code}\n", "utf-8")
+    CALL_FILE.write_text(f"{rival_task.code}\n", "utf-8")
     shutil.copy(WORK_RUNS_FILE, RUNS_FILE)
 
 

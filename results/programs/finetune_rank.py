@@ -1,9 +1,8 @@
 """One rank of `finetune`: an ordinary training script, into which code is pasted.
 
-The pasted code creates the optimizer and the scheduler, and wraps the model or the
-optimizer. The script trains until the learning rate is zero. Like a trial, it keeps
-snapshots of a running average of the weights, and evaluates them after the clock has
-stopped. The target is reached once the average of every rank has reached it.
+The script has the trial's optimizer and schedule. Like a trial, it keeps snapshots of a
+running average of the weights, and evaluates them after the clock has stopped. The
+target is reached once the average of every rank has reached it.
 """
 
 import gc
@@ -25,13 +24,16 @@ from loss_runs.script import gather
 from pasted_lines import PastedLines
 from result_files import ROOT
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
+from torch.optim.lr_scheduler import LambdaLR
 from torch.utils.data import DataLoader, DistributedSampler
 
 from dsgd_bench.problems.sampling import draw_subsample
 from dsgd_bench.pytorch import init_process_group
+from dsgd_bench.spec.trial import FIRST_WARMUP_MULTIPLIER, ScheduleSpec
 
 STUDY_FILE = ROOT / f"configs/{STUDY}.toml"
-MEASURE = tomllib.loads(STUDY_FILE.read_text("utf-8"))["measure"]
+TABLES = tomllib.loads(STUDY_FILE.read_text("utf-8"))
+MEASURE, SCHEDULE = TABLES["measure"], ScheduleSpec(**TABLES["optimizer"]["schedule"])
 
 HOLD_FACTOR = 1.5
 """As in a trial, the loss must stay at the target until this multiple of its time."""
@@ -47,9 +49,19 @@ class Script:
         torch.manual_seed(task.seed)  # the classifier's initial weights
         self.workload = make_workload()
         self.model = self.workload["model"].train()
+        self.optimizer = torch.optim.AdamW(
+            self.model.parameters(), task.rate, weight_decay=0.0, fused=True
+        )
+        self.scheduler = LambdaLR(self.optimizer, self.schedule)
         torch.manual_seed(task.seed * dist.get_world_size() + dist.get_rank())
         self.snapshots: dict[int, Any] = {}  # by step
         self.times: list[float] = []  # the start, and the end of each step
+
+    def schedule(self, step: int) -> float:
+        """Return the factor on the rate: a warm-up, a plateau and a linear decay."""
+        done = step / self.task.steps
+        rising = done / SCHEDULE.warmup_fraction or FIRST_WARMUP_MULTIPLIER
+        return min(rising, 1.0, (1 - done) / SCHEDULE.decay_fraction)
 
     def read_batches(self) -> Any:
         """Yield this rank's batches, epoch after epoch."""
@@ -62,10 +74,9 @@ class Script:
                 data, size, sampler=sampler, collate_fn=collate, drop_last=True
             )
 
-    def train(self, model: Any, optimizer: Any, scheduler: Any, schedule: Any) -> None:
+    def train(self, model: Any, optimizer: Any, _loader: Any) -> None:
         """Run the loop for which the dots of the pasted code stand."""
-        lines, batches = self.lines, self.read_batches()
-        steps = next(step for step in count(1) if schedule(step) == 0)
+        lines, batches, steps = self.lines, self.read_batches(), self.task.steps
         parameters = list(model.parameters())
         average = parameters_to_vector(parameters).detach()
         parts = average.split([parameter.numel() for parameter in parameters])
@@ -82,7 +93,7 @@ class Script:
                 with lines.accumulating(model, number):
                     (model(**next(batches)).loss / lines.accumulation).backward()
             optimizer.step()
-            scheduler.step()
+            self.scheduler.step()
             optimizer.zero_grad()
             weight = 1 / (1 + MEASURE["average_window"] * step)
             for part, parameter in zip(parts, parameters, strict=True):
@@ -119,9 +130,8 @@ class Script:
 
     def run(self, target: float) -> Run:
         """Execute the pasted code, and return the result of the later rank."""
-        loop = "train(model, optimizer, scheduler, schedule)"
-        names = {"torch": torch, "model": self.model, "train": self.train}
-        exec(self.task.code.replace("...", loop), names)
+        objects = self.model, self.optimizer, self.workload["train"]
+        self.lines.execute(self.train, *objects, gradient_as_bucket_view=True)
         steps = len(self.times) - 1
         own = (
             *self.find_crossing(target),

@@ -1,4 +1,4 @@
-"""The benchmark's printed lines, pasted into an ordinary DDP script.
+"""An answer's printed lines, pasted into an ordinary DDP script.
 
 The paste tests and the times to a loss all use this module. It reads only the lines, so
 a script gets no change that they do not state.
@@ -35,14 +35,17 @@ class PastedLines:
         if self.keeps_ddp:
             model = DistributedDataParallel(model, **ddp_options)
         equal_shares: Any = DistributedSampler(dataset, shuffle=False)
-        variables = {
-            "train": train,
-            "model": model,
-            "optimizer": optimizer,
-            "dataset": dataset,
-            "loader": DataLoader(dataset, self.micro_batch, sampler=equal_shares),
-        }
-        exec(self.code.replace("...", "train(model, optimizer, loader)"), variables)
+        variables = {"model": model, "optimizer": optimizer, "dataset": dataset}
+
+        def run_loop() -> None:
+            loader = DataLoader(dataset, self.micro_batch, sampler=equal_shares)
+            if "batch_sampler=sampler" in self.code:
+                loader = DataLoader(dataset, batch_sampler=variables["sampler"])
+            variables["loader"] = loader
+            train(variables["model"], variables["optimizer"], loader)
+
+        variables["run_loop"] = run_loop
+        exec(self.code.replace("...", "run_loop()"), variables)
         return variables
 
     def ends_step(self, number: int) -> bool:
@@ -51,7 +54,7 @@ class PastedLines:
 
     def accumulating(self, model: Any, number: int) -> AbstractContextManager[Any]:
         """Return the context of a batch's forward and backward pass."""
-        if "no_sync" in self.code and not self.ends_step(number):
+        if self.keeps_ddp and "no_sync" in self.code and not self.ends_step(number):
             context: AbstractContextManager[Any] = model.no_sync()
             return context
         return nullcontext()

@@ -38,7 +38,10 @@ def describe_conversion(
     dtype: torch.dtype,
     unconverted: Collection[torch.nn.Parameter],
 ) -> str:
-    """Return a warning if `move_module` widens any 16-bit weights, or else ``""``."""
+    """Return a warning if `move_module` widens any 16-bit weights, or else ``""``.
+
+    `report.answer.training_code` recognizes it in traces by "weights were converted".
+    """
     types = {p.dtype for p in module.parameters() if p not in unconverted}
     narrow = " and ".join(sorted(map(str, types & {torch.bfloat16, torch.float16})))
     if not narrow:
@@ -46,8 +49,8 @@ def describe_conversion(
     return (
         f"The model's {narrow} weights were converted to {dtype}, in which they are"
         " stored and, if trainable, exchanged. To compute in 16 bits, set"
-        " compute.precision (--precision). DistributedOptimizer does not convert"
-        " weights, so call model.float() in your own script."
+        " compute.precision (--precision). To train like this in your own script, call"
+        " model.float()."
     ).replace("torch.", "")
 
 

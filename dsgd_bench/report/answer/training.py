@@ -1,20 +1,26 @@
-"""The settings of a result's winner, and the code to paste for a user's workload."""
+"""The settings of a result's winner, and its changes to a user's DDP script."""
 
 from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Outcome
+from dsgd_bench.analysis.decision.result import Outcome, PlainGain, Result
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
+from dsgd_bench.config.training_call import format_comment
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer import training_code
+from dsgd_bench.report.answer import training_code, training_factors
 from dsgd_bench.report.answer.grid import Column, choose_headline
 from dsgd_bench.report.answer.overview import Note
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 
 LABEL = "Train"
+
+MANUAL = (
+    "docs/how-to/own-problem.md explains these changes, also for Accelerate and"
+    " Lightning."
+)
 
 
 def describe_settings(config: ConfigSummary) -> str:
@@ -42,10 +48,10 @@ def describe_settings(config: ConfigSummary) -> str:
 
 
 def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
-    """Return the code for the headline's leader, and that for all other compared rows.
+    """Return the changes that the headline advises, and those of all other rows.
 
-    Both are empty unless the study trains a workload. An unreliable result has no
-    leader, so all its code is in the second list.
+    Both are empty unless the study trains a workload. An unreliable result advises
+    nothing, so all its code is in the second list.
     """
     columns = [x for x in shown if x.trial.factors.get("problem.workload")]
     if not columns:
@@ -60,19 +66,27 @@ def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
                 is_brief = is_reliable and column is headline and index == 0
                 note = Note(LABEL, "\n".join(lines), is_code=True)
                 (brief if is_brief else further).append(note)
-    if brief and further:
-        brief.append(Note("", "report.html also has the code of the other results."))
+    if brief:
+        others = " report.html has those of the other results." if further else ""
+        brief.append(Note("", MANUAL + others))
     return brief, further
 
 
 def _list_compared(column: Column) -> list[ConfigSummary]:
-    """Return the two sides of a result, beginning with the faster one."""
+    """Return the row that a result advises, and then its other compared rows."""
     result = column.verdict.result
-    first = result.leader or column.verdict.winner
+    first = result.leader or result.baseline or column.verdict.winner
     if first is None:
         return []
+    if result.plain and _advises_plain_ddp(result, result.plain):
+        first = result.plain.plain
     sides = [x for x in (result.rival, result.baseline) if x and x is not first]
     return [first, *(x for x in sides if median_seconds(x) < inf)]
+
+
+def _advises_plain_ddp(result: Result, gain: PlainGain) -> bool:
+    is_undecided = result.baseline is gain.plain and not result.winner
+    return is_undecided or round(gain.speedup, 1) <= 1
 
 
 def _format_row(config: ConfigSummary, column: Column) -> list[str]:
@@ -82,18 +96,18 @@ def _format_row(config: ConfigSummary, column: Column) -> list[str]:
         introduction = f"A training loop cannot run {config.name}, because {reason}."
         runnable = _find_runnable(column)
         if runnable is None:
-            return training_code.format_comment(introduction)
+            return format_comment(introduction)
         config = runnable
         introduction += f" The fastest row that it can run is {config.name}. "
-    # A run that diverged may lack the throughput from which the schedule follows.
-    run = max(config.compared.runs, key=lambda run: run.reached)
-    if run.trial.training is None:
-        return []
-    ranks = pluralize(run.trial.ranks, "rank")
+    ranks = pluralize(config.trial.ranks, "rank")
     condition = f" with {column.phrase}" if column.phrase else ""
-    introduction += f"To train as {config.name} did on {ranks}{condition}:"
-    code = training_code.format_code(run, run.trial.training)
-    return training_code.format_comment(introduction) + code
+    introduction += f"Changes to your DDP script for {config.name} on {ranks}"
+    introduction += f"{condition}:"
+    lines = format_comment(introduction) + training_code.format_code(config.group.first)
+    plain = training_factors.find_plain_ddp(column.verdict)
+    for sentence in training_factors.describe_factors(config, plain):
+        lines += format_comment(sentence)
+    return lines
 
 
 def _find_runnable(column: Column) -> ConfigSummary | None:

@@ -1,13 +1,11 @@
 """A plan as instructions for the user's script, and as a record for programs."""
 
-import textwrap
 from typing import Any
 
 from dsgd_bench.analysis.standard.advice.plan import Change, Plan
 from dsgd_bench.config.training_call import (
-    DDP_HOOK,
-    LINE_WIDTH,
-    format_ddp_loop,
+    format_comment,
+    format_ddp_changes,
     format_training_call,
 )
 from dsgd_bench.io.phrases import join_names
@@ -31,8 +29,8 @@ def format_code(plan: Plan) -> str:
             has_sampler=Change.SAMPLER in plan.changes,
         )
     else:
-        lines = [*DDP_HOOK] if Change.WIDTH in plan.changes else ["# Keep your script."]
-        lines += format_ddp_loop(
+        lines = format_ddp_changes(
+            entry.form,
             plan.micro_batch,
             entry.accumulation,
             has_peers=plan.ranks > 1,
@@ -84,10 +82,7 @@ def describe_tuning(plan: Plan) -> str:
 
 def format_recipe(plan: Plan) -> str:
     """Return the code of a plan, with its tuning as a comment."""
-    comments = textwrap.wrap(
-        describe_tuning(plan), LINE_WIDTH - 2, break_on_hyphens=False
-    )
-    return "\n# ".join([format_code(plan), *comments])
+    return "\n".join([format_code(plan), *format_comment(describe_tuning(plan))])
 
 
 def build_record(plan: Plan) -> dict[str, Any]:

@@ -16,7 +16,7 @@ import torch
 from torch.optim import Optimizer, lr_scheduler
 
 from dsgd_bench.arrays import Array
-from dsgd_bench.config.rate_scaling import DECAY_FACTOR
+from dsgd_bench.config.rate_scaling import DECAY_FACTOR, MUON, MUON_DEFAULTS
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
@@ -26,9 +26,6 @@ from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
 from dsgd_bench.spec.tuning import Family
 
 Parameters = dict[str, torch.nn.Parameter]
-
-MUON_DEFAULTS = {"adjust_lr_fn": "match_rms_adamw"}
-"""Scales Muon's update like AdamW's, so that one learning rate suits both."""
 
 ADAM_CLASSES = ("Adam", "AdamW", "Adamax", "NAdam", "RAdam")
 """The classes of ``torch.optim`` that, with their subclasses, are Adam's family."""
@@ -75,7 +72,7 @@ def build_optimizers(
     built: Any
     takes_names = not inspect.isclass(build)
     with user_errors("optimizer", spec.kind), loader.running(spec.kind):
-        if spec.kind == "torch.optim.Muon":
+        if spec.kind == MUON:
             built = _muon_with_adamw(problem, parameters, options)
         elif takes_names:
             built = build(list(parameters.items()), **options)

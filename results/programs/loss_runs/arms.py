@@ -80,12 +80,10 @@ def list_rival_batches(workload: Workload, name: str) -> list[Arm]:
 
 
 def _format_rival(name: str, micro_batch: int, accumulation: int) -> list[str]:
-    if name != BALANCED:
-        loop = training_call.format_ddp_loop(
-            micro_batch, accumulation, has_peers=True, counts_tokens=False
-        )
-        return [*training_call.DDP_HOOK, *loop]
     forms = {form.kind: form for form in benchmark_forms.FORMS}
+    if name != BALANCED:
+        form = forms[algorithms.BASELINE].halved()
+        return training_call.format_ddp_changes(form, micro_batch, accumulation)
     form = forms[algorithms.BALANCED].halved()
     # One large batch per step allows the finest shares.
     return training_call.format_training_call(form, accumulation * micro_batch, 1)

@@ -1,4 +1,4 @@
-"""The training script of a plan, and the lines of it that the answer shows."""
+"""The training script of a plan, and the changes that the answer shows."""
 
 import math
 import shlex
@@ -9,17 +9,14 @@ from pathlib import Path
 
 from jinja2 import StrictUndefined, Template
 
+from dsgd_bench.config import training_call
 from dsgd_bench.config.learning_rate import ScalingRule, scaling_rule
-from dsgd_bench.config.training_call import (
-    can_shift_work,
-    format_sampler,
-    list_arguments,
-)
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.fabric.base import GROUP_BUCKETS
 from dsgd_bench.io import files
 from dsgd_bench.io.escape import printable
+from dsgd_bench.spec.trial import AlgorithmSpec
 from dsgd_bench.tools.recommender.prediction.cluster import Cluster
 from dsgd_bench.tools.recommender.prediction.plan import TORCH_DTYPES, Plan, PlanMethod
 
@@ -29,9 +26,6 @@ SCRIPT_NAME = "train.py"
 """The file name in the launch lines, until the script is written to a file."""
 
 SIGNATURE = "# Written by dsgd-bench recommend, which replaces it only while unedited:"
-
-MIN_CODE_WIDTH = 60
-"""Width from which a wrapped call breaks only inside its parentheses."""
 
 TRIAL_STEPS = 10
 """Fewest steps of the trial on one computer, which also covers two periods."""
@@ -43,35 +37,54 @@ DDP_MAX_GRAD_NORM = 1.0
 """The clipping threshold that the user's DDP run is assumed to have."""
 
 
-def key_lines(plan: Plan, width: int = sys.maxsize, ddp_batch: int = 0) -> list[str]:
-    """Return the lines of a plan's script that distribute the training.
+def key_lines(plan: Plan, ddp_batch: int = 0) -> list[str]:
+    """Return a plan's changes to the user's script; `ddp_batch` is as in `render`."""
+    method, layout = plan.method, plan.layout
+    tokens = plan.batch.sequences * plan.batch.sequence_tokens
+    accumulation = plan.batch.accumulation
+    if not method.is_baseline:
+        lines = _shard_lines(method) + training_call.format_training_call(
+            _loop_form(method),
+            tokens,
+            accumulation,
+            ranks_per_worker=layout.ranks_per_worker if layout.is_replicated else 1,
+            counts_tokens=True,
+            has_sampler=_has_sampler(method),
+            differences=_list_differences(plan, ddp_batch or plan.global_batch),
+        )
+    elif layout.is_sharded:
+        loop = training_call.format_loop(tokens, accumulation, counts_tokens=True)
+        lines = [*_shard_lines(method), loop]
+    else:
+        lines = training_call.format_ddp_changes(
+            _loop_form(method),
+            tokens,
+            accumulation,
+            has_peers=layout.ranks > 1,
+            counts_tokens=True,
+        )
+        lines += training_call.format_comment(f"Give DDP {_ddp_options(method)}.")
+    return [*lines, "# Tune your learning rate again. The script has a starting point."]
 
-    Its clipping threshold is shown as a number; `ddp_batch` is as in `render`.
-    """
-    if plan.method.is_baseline:
-        return _model_lines(plan.method)
-    rule = _find_rule(plan.method)
-    ddp_batch = ddp_batch or plan.global_batch
-    factor = rule.clip_factor(plan.global_batch, ddp_batch)
-    factor = float(f"{factor:.3g}")
-    threshold = DDP_MAX_GRAD_NORM * (factor if _has_frozen(plan.method) else 1)
+
+def _list_differences(plan: Plan, ddp_batch: int) -> list[str]:
+    """Return the comments on clipping, and on checkpoints of an unsharded model."""
+    method, rule = plan.method, _find_rule(plan.method)
+    lines = []
+    if not plan.layout.is_sharded:
+        lines += training_call.DIFFERENCES_FROM_DDP
+    if _optimizer_clips(method):
+        lines.append(training_call.CLIPPING)
     note = rule.clipping_warning
     if rule.scales_clipping:
-        note = f"Clip at DDP's threshold to pretrain, and at {factor:g} times that"
+        factor = rule.clip_factor(plan.global_batch, ddp_batch)
+        note = f"Clip at DDP's threshold to pretrain, and at {factor:.3g} times that"
         note += f" to fine-tune, if DDP takes {ddp_batch:,} tokens per step."
-    comments = textwrap.wrap(
-        note, max(width, MIN_CODE_WIDTH), initial_indent="# ", subsequent_indent="# "
-    )
-    arguments = _arguments(plan, str(threshold))
-    call = f"optimizer = DistributedOptimizer({', '.join(arguments)})"
-    wrapped = textwrap.wrap(
-        call,
-        max(width, MIN_CODE_WIDTH),
-        subsequent_indent="    ",
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
-    return [*_model_lines(plan.method), *_sampler_lines(plan), *comments, *wrapped]
+    return lines + training_call.format_comment(note)
+
+
+def _loop_form(method: PlanMethod) -> AlgorithmSpec:
+    return AlgorithmSpec(method.exchange.kind, method.loop_settings)
 
 
 def _find_rule(method: PlanMethod) -> ScalingRule:
@@ -88,48 +101,59 @@ def _has_frozen(method: PlanMethod) -> bool:
     return method.model.trainable < method.model.parameters
 
 
-def _model_lines(method: PlanMethod) -> list[str]:
+def _shard_lines(method: PlanMethod) -> list[str]:
     layout, dtype = method.layout, TORCH_DTYPES[method.model.precision]
-    if layout.is_sharded:
-        gathered = "float32" if dtype == "float32" else "bfloat16"
-        mesh = "mesh" if method.is_baseline and layout.workers > 1 else 'mesh["shard"]'
-        return [
-            f"policy = MixedPrecisionPolicy(torch.{gathered}, torch.{dtype})",
-            "for module in (*model.blocks, model):",
-            f"    fully_shard(module, mesh={mesh}, mp_policy=policy)",
-        ]
-    if not method.is_baseline:
+    if not layout.is_sharded:
         return []
+    gathered = "float32" if dtype == "float32" else "bfloat16"
+    mesh = "mesh" if method.is_baseline and layout.workers > 1 else 'mesh["shard"]'
+    return [
+        f"policy = MixedPrecisionPolicy(torch.{gathered}, torch.{dtype})",
+        "for module in (*model.blocks, model):",
+        f"    fully_shard(module, mesh={mesh}, mp_policy=policy)",
+    ]
+
+
+def _ddp_options(method: PlanMethod) -> str:
     buckets = GROUP_BUCKETS if method.overlaps else 1
     size = float(f"{method.model.trainable * FLOAT32_BYTES / buckets / 2**20:.3g}")
-    options = f"bucket_cap_mb={size:g}, gradient_as_bucket_view=True"
-    hook = f"model.register_comm_hook(torch.{dtype}, average_in)"
-    lines = [f"model = DistributedDataParallel(model, {options})"]
-    return lines if dtype == "float32" else [*lines, hook]
+    return f"bucket_cap_mb={size:g}, gradient_as_bucket_view=True"
+
+
+def _model_lines(method: PlanMethod) -> list[str]:
+    if method.layout.is_sharded or not method.is_baseline:
+        return _shard_lines(method)
+    wrapper = f"model = DistributedDataParallel(model, {_ddp_options(method)})"
+    return [wrapper, *training_call.format_hook(_loop_form(method))]
+
+
+def _has_sampler(method: PlanMethod) -> bool:
+    """Return whether the timing assumes that fast ranks do more."""
+    return method.balances or training_call.can_shift_work(method.algorithm)
 
 
 def _sampler_lines(plan: Plan) -> list[str]:
-    """Return the sampler that lets fast ranks do more, if the timing assumes that."""
-    if not (plan.method.balances or can_shift_work(plan.method.algorithm)):
+    if not _has_sampler(plan.method):
         return []
-    return format_sampler("data", "MICRO_BATCH", "ACCUMULATION", width=sys.maxsize)
+    arguments = "data", "MICRO_BATCH", "ACCUMULATION"
+    return training_call.format_sampler(*arguments, width=sys.maxsize)
 
 
 def _optimizer_clips(method: PlanMethod) -> bool:
     return not method.is_baseline and not method.why_unsupported(clips=True)
 
 
-def _arguments(plan: Plan, max_grad_norm: str) -> list[str]:
+def _arguments(plan: Plan) -> list[str]:
     method, layout = plan.method, plan.layout
     sequences = plan.global_batch // plan.batch.sequence_tokens
-    return list_arguments(
+    return training_call.list_arguments(
         f'algorithm="{method.exchange.kind}"',
         method.algorithm,
         method.loop_settings,
         ranks_per_worker=layout.ranks_per_worker if layout.is_replicated else 1,
-        has_sampler=bool(_sampler_lines(plan)),
+        has_sampler=_has_sampler(method),
         steps_per_epoch=f"len(data) // {sequences}",
-        max_grad_norm=max_grad_norm if _optimizer_clips(method) else "",
+        max_grad_norm="MAX_GRAD_NORM" if _optimizer_clips(method) else "",
     )
 
 
@@ -177,7 +201,7 @@ def render(
         keep_trailing_newline=True,
         undefined=StrictUndefined,
     )
-    arguments = (f"    {argument}," for argument in _arguments(plan, "MAX_GRAD_NORM"))
+    arguments = (f"    {argument}," for argument in _arguments(plan))
     call = "optimizer = DistributedOptimizer(", *arguments, ")"
     text: str = template.render(
         header=[*textwrap.wrap(description, 86), "", *_launch_lines(cluster, plan)],
@@ -187,8 +211,7 @@ def render(
         plain=method.is_baseline,
         sharded=plan.layout.is_sharded,
         grouped=_has_sharded_workers(plan),
-        balanced=bool(_sampler_lines(plan)),
-        dtype=TORCH_DTYPES[method.precision],
+        balanced=_has_sampler(method),
         has_frozen=_has_frozen(method),
         inner_optimizer="SGD" if rule.optimizer == "sgd" else "AdamW",
         ddp_batch=ddp_batch or plan.global_batch,

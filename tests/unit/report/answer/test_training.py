@@ -1,8 +1,10 @@
-"""The winner's settings, and the code that the answer prints for a workload."""
+"""The winner's settings, and the changes that the answer prints for a workload.
 
-import math
+`test_torch_printed_changes` executes them.
+"""
+
+import re
 from dataclasses import replace
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -12,6 +14,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.report.answer import training
 from dsgd_bench.report.answer.grid import list_columns
+from dsgd_bench.spec.cell import CellSpec
 from tests.support.runs.known_runs import change, disturb
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 
@@ -21,7 +24,6 @@ TABLES = {
     "optimizer": {"kind": "adamw", "lr": 0.01},
     "measure": {"target": {"loss": 1.0}},
 }
-EPOCH_SAMPLES = 400
 SGP, ALL_REDUCE = {"kind": "osgp"}, {"kind": "allreduce"}
 STRAGGLER = {"slowdown": {"kind": "constant", "ranks": [2], "factor": 3}}
 
@@ -34,8 +36,42 @@ def make_row(algorithm, seconds, changes):
         factors={**info.factors, "problem.workload": "model.py:make"},
         training=find_training(trial, ALGORITHMS[trial.algorithm.kind]),
     )
-    runs = change(make_runs("sgp", seconds), trial=info)
-    return change(runs, "times", per_epoch=2.0, samples_per_second=EPOCH_SAMPLES / 2)
+    return change(make_runs("sgp", seconds), trial=info)
+
+
+def make_raced_row(algorithm, lr, seconds, epochs, role="leader", **changes):
+    """Return a row of a race with a seed for each of `epochs`; None is a miss."""
+    changes = {"optimizer.scaling": "auto", "optimizer.lr": lr} | changes
+    cell = CellSpec(row=algorithm["kind"], role=role, is_plain_ddp=role != "leader")
+    runs = []
+    for seed, own in enumerate(epochs):
+        (run,) = make_row(algorithm, own and seconds + seed / 100, changes)
+        trial = replace(
+            run.trial, seed=seed, repeat=seed, cell=cell, origins={"rate": "race"}
+        )
+        target = replace(run.target, epochs=own, steps=own and 80 * own)
+        runs.append(replace(run, trial=trial, target=target))
+    return runs
+
+
+def print_race(rival_seconds=1.0, plain_seconds=9.0, plain_epochs=(1, 4), **changes):
+    """Return the words of the short answer's changes, and of the others."""
+    rival = {"kind": "sgp", "compute": {"accumulation": 4}}
+    best = ALL_REDUCE | {"compute": {"accumulation": 2}}
+    plain = {"kind": "allreduce-bucketed"}
+    verdict = single_verdict(
+        make_raced_row(rival, 0.03, rival_seconds, (1.5, 6, 50, 50), **changes),
+        make_raced_row(best, 0.02, 2.0, (1.2, 4.8, 50, 50), **changes),
+        make_raced_row(
+            plain, 0.01, plain_seconds, plain_epochs, "challenger", **changes
+        ),
+    )
+    brief, further = training.list_notes(list_columns([verdict]))
+    return [join_words(note.text) for note in (brief[0], *further)]
+
+
+def join_words(code):
+    return " ".join(code.replace("#", "").split())
 
 
 def decide(*algorithms, changes=None):
@@ -52,36 +88,78 @@ def print_code(*algorithms, changes=None):
     for note in brief[0], *further:
         compile(note.text, "answer", "exec")
         assert max(map(len, note.text.splitlines())) <= 80 - len("Train    ")
+        assert not re.search(r"torch\.optim|DataLoader\(|Parallel\(|lr=", note.text)
     return brief[0].text, [note.text for note in further]
 
 
 def test_a_winning_rival_gets_its_call_and_all_reduce_follows():
     form = SGP | {"communication_dtype": "bfloat16", "compute": {"accumulation": 2}}
-    changes = {"measure.average_window": 0.1, "optimizer.clip": 2}
-    code, (other,) = print_code(form, ALL_REDUCE, changes=changes)
-    call = " ".join(code.split())
+    code, (other,) = print_code(form, ALL_REDUCE, changes={"optimizer.clip": 2})
+    call = join_words(code)
     assert 'optimizer, "osgp", communication_dtype="bfloat16", max_grad_norm=2)' in call
-    assert "AdamW(model.parameters(), lr=0.01, weight_decay=0.0, fused=True)" in call
     assert "every 2 batches of 5, with loss / 2" in call
-    assert "/ (1 + 0.1 * t)" in call
-    assert "DistributedDataParallel(model)" in other
-    assert "clip_grad_norm_(model.parameters(), 2)" in other
+    assert other.splitlines()[1:] == [
+        "# Keep your DDP.",
+        "...  # step() every batch of 5",
+        "# Keep your learning rate, weight decay and schedule.",
+    ]
 
 
-def test_gossip_gets_the_rate_and_decay_that_its_workers_applied():
+def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     """Each of 4 workers has its own AdamW, so the rate doubles and the decay halves."""
-    changes = {"optimizer.scaling": "auto", "optimizer.weight_decay": 0.1}
-    code, (other,) = print_code({"kind": "sgp"}, ALL_REDUCE, changes=changes)
-    assert "lr=0.02, weight_decay=0.05," in " ".join(code.split())
-    assert "lr=0.01, weight_decay=0.1," in " ".join(other.split())
+    rival, all_reduce = print_race()
+    assert "peak learning rate by 6. Multiply your weight decay by 0.5." in rival
+    assert "Train on 1.5 times your samples" in rival
+    assert "warm-up steps by 0.375," in rival
+    assert "describes 200 steps of DDP" in rival
+    assert "peak learning rate by 2. Keep your weight decay." in all_reduce
+    assert "warm-up steps by 0.6," in all_reduce
 
 
-@pytest.mark.parametrize("width", [{}, {"communication_dtype": "bfloat16"}])
-def test_a_winning_all_reduce_gets_ddp(width):
-    code, _ = print_code({"kind": "allreduce-bucketed"} | width, SGP)
-    assert "DistributedDataParallel(model)" in code
+def test_sgd_keeps_its_weight_decay():
+    rival, _ = print_race(**{"optimizer.kind": "sgd"})
+    assert "peak learning rate by 3. Keep your weight decay." in rival
+    assert "lower the rate, then halve the batches per step." in rival
+
+
+def test_a_scheduler_that_ignores_the_rate_gets_no_factor_on_it():
+    schedule = {"kind": "torch.optim.lr_scheduler.OneCycleLR"}
+    changes = {"optimizer.kind": "torch.optim.AdamW", "optimizer.schedule": schedule}
+    rival, _ = print_race(**changes)
+    assert "Keep your learning rate." in rival
+
+
+def test_the_first_changes_are_those_that_the_result_advises():
+    assert '"sgp"' in print_race()[0]
+    assert "every 2 batches" in print_race(rival_seconds=4.0)[0]
+    code, *_ = print_race(rival_seconds=4.0, plain_seconds=2.02)
+    assert "Keep your DDP. ... step() every batch of 5 Keep your learning" in code
+
+
+def test_without_a_time_of_plain_ddp_there_are_no_factors():
+    missed, _ = print_race(plain_epochs=(None, None))
+    accumulating = ALL_REDUCE | {"compute": {"accumulation": 2}}
+    untrained, _ = print_code(SGP, accumulating)
+    for code in missed, join_words(untrained):
+        assert "no factor for your learning rate" in code
+        assert "rate by" not in code
+        assert "steps by" not in code
+
+
+def test_a_factor_between_derived_rates_is_to_be_tuned():
+    changes = {"optimizer.scaling": "auto"}
+    code, _ = print_code({"kind": "sgp"}, ALL_REDUCE, changes=changes)
+    assert "rate by 2. No search chose this factor" in join_words(code)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "bfloat16", "float16"])
+def test_a_winning_all_reduce_keeps_ddp(dtype):
+    form = {"kind": "allreduce-bucketed", "communication_dtype": dtype}
+    code, _ = print_code(form, SGP)
+    assert "Keep your DDP" in code
     assert "DistributedOptimizer" not in code
-    assert ("register_comm_hook" in code) == bool(width)
+    hooks = {"float32": [], "bfloat16": ["bf16"], "float16": ["fp16"]}
+    assert re.findall(r"(\w+)_compress_hook", code) == hooks[dtype]
 
 
 @pytest.mark.parametrize(
@@ -118,29 +196,6 @@ def test_a_form_that_no_loop_runs_is_replaced_by_the_fastest_that_one_does():
     assert '"osgp"' in code
     code, _ = print_code(chunked)
     assert all(line.startswith("# ") for line in code.splitlines())
-
-
-@pytest.mark.parametrize(
-    ("schedule", "multipliers"),
-    [
-        (
-            {"kind": "wsd", "warmup_fraction": 0.1},
-            {0: 0.001, 5: 0.5, 10: 1, 80: 1, 95: 0.25, 120: 0},
-        ),
-        ({"kind": "linear", "length": 4}, {0: 1, 20: 0.75, 80: 0}),
-        ({"kind": "cosine", "warmup": 1}, {10: 0.5, 60: 0.5, 40: (2 + 2**0.5) / 4}),
-        ({"kind": "step", "at": [1, 2], "factor": 0.5}, {19: 1, 20: 0.5, 40: 0.25}),
-        ({"warmup": 2, "warmup_lr": 0.002}, {0: 0.2, 20: 0.6, 40: 1}),
-    ],
-    ids=["wsd", "linear", "cosine", "step", "constant"],
-)
-def test_the_schedule_counts_steps(schedule, multipliers):
-    """The budget has 100 steps, and an epoch has 400 / (4 x 5) = 20."""
-    code, _ = print_code(ALL_REDUCE, SGP, changes={"optimizer.schedule": schedule})
-    names = {"torch": MagicMock(), "model": MagicMock(), "math": math}
-    exec(code, names)
-    found = {step: names["schedule"](step) for step in multipliers}
-    assert found == pytest.approx(multipliers)
 
 
 def test_an_unreliable_result_has_its_code_only_in_the_details():

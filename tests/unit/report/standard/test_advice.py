@@ -128,7 +128,7 @@ def test_an_uncertain_gain_has_a_safe_choice_and_one_recipe():
     )
     assert "The safe choice is all-reduce (DDP)." in report.studies[0].lead
     assert report.brief().count("# step() every") == 1
-    assert "Keep your script" in read_notes(report)["Safe"]
+    assert "Keep your DDP" in read_notes(report)["Safe"]
     assert "code of the safe choice" in read_notes(report)["Decide"]
 
 

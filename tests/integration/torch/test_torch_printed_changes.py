@@ -1,0 +1,124 @@
+"""A DDP script with only an answer's printed changes trains as the trial did."""
+
+import json
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.config.training_call import format_ddp_changes
+from dsgd_bench.report import read_report
+from dsgd_bench.spec.trial import AlgorithmSpec
+from tests.support.processes.user_scripts import run_module
+
+pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+PROJECT = '''
+import torch
+from torch import nn
+
+class Bag(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.table = nn.Embedding(9, 8, padding_idx=0)
+        self.head, self.unused = nn.Linear(8, 4), nn.Linear(4, 4)
+
+    def forward(self, tokens):
+        return self.head(self.table(tokens).sum(1)).float()
+
+def pad(samples):
+    tokens, labels = zip(*samples)
+    return nn.utils.rnn.pad_sequence(tokens, batch_first=True), torch.tensor(labels)
+
+def awkward():
+    """Weights in bfloat16, an unused layer, and samples of different lengths."""
+    torch.manual_seed(0)
+    train = [(torch.full((1 + i % 3,), 1 + i % 8), i % 4) for i in range(80)]
+    loss = nn.functional.cross_entropy
+    return dict(model=Bag().bfloat16(), train=train, collate=pad, loss=loss)
+
+def unscaled():
+    """Gradients that overflow in float16."""
+    torch.manual_seed(0)
+    x = 300 * torch.randn(80, 8)
+    train = torch.utils.data.TensorDataset(x, x @ torch.randn(8, 1))
+    return dict(model=nn.Linear(8, 1), train=train, loss=nn.functional.mse_loss)
+
+def adamw(named_parameters, lr):
+    return [torch.optim.AdamW([p for _, p in named_parameters], lr)]
+
+def muon(named_parameters, lr):
+    matrices = [p for n, p in named_parameters if p.ndim == 2 and "table" not in n]
+    others = [p for n, p in named_parameters if p.ndim != 2 or "table" in n]
+    return [
+        torch.optim.Muon(matrices, lr, adjust_lr_fn="match_rms_adamw"),
+        torch.optim.AdamW(others, lr, weight_decay=0.1),
+    ]
+'''
+
+STEPS, BATCH, LR = 20, 4, 0.004
+TRIAL_OPTIMIZERS = {"adamw": "torch.optim.AdamW", "muon": "torch.optim.Muon"}
+HOOK = {"kind": "allreduce", "communication_dtype": "bfloat16"}
+
+CASES = {
+    "ddp": ("awkward", "adamw", {"kind": "allreduce"}),
+    "hook": ("awkward", "adamw", HOOK | {"compute": {"accumulation": 2}}),
+    "overflow": ("unscaled", "adamw", HOOK),
+    "muon": ("awkward", "muon", HOOK),
+    "rival": ("awkward", "adamw", {"kind": "sgp", "compute": {"accumulation": 2}}),
+    "rival-muon": ("awkward", "muon", {"kind": "sgp"}),
+    "balanced": ("awkward", "adamw", {"kind": "allreduce-balanced"}),
+    "powersgd": ("awkward", "adamw", {"kind": "powersgd", "r": 2, "start": 2}),
+}
+"""The workload, the script's optimizers and the algorithm."""
+
+
+def simulate(folder, name):
+    """Return the printed changes of a case, and its trial's final loss."""
+    workload, optimizer, algorithm = CASES[name]
+    tables = {
+        "study": {"name": name, "ranks": 2, "budget": {"steps": STEPS}},
+        "problem": {
+            "kind": "torch",
+            "workload": f"{folder}/model.py:{workload}",
+            "batch": BATCH,
+        },
+        "optimizer": {
+            "kind": TRIAL_OPTIMIZERS[optimizer],
+            "lr": LR,
+            "schedule": {"kind": "cosine"},
+        },
+        "algorithm": algorithm,
+        "compute": {"mode": "emulated", "seconds": 0.001},
+        "measure": {"target": {"loss": 1e9}, "snapshots": 2, "stop_at_target": False},
+    }
+    db.simulate(db.read_study(tables), results=folder, progress=False)
+    (study,) = read_report(folder / name).studies
+    (row,) = study.columns[0].verdict.configs
+    (code,) = (note.text for note in study.overview.notes if note.is_code)
+    if name == "powersgd":  # only a race puts it on all-reduce's side
+        form = AlgorithmSpec(name, dict(row.trial.settings))
+        code = "\n".join(["# model.float()", *format_ddp_changes(form, BATCH, 1)])
+    return code, row.group.first.quality.loss
+
+
+def test_the_script_has_the_trials_loss_and_goes_on_learning(tmp_path):
+    (tmp_path / "model.py").write_text(PROJECT)
+    cases, expected = {}, {}
+    for name, (workload, optimizer, _) in CASES.items():
+        code, expected[name] = simulate(tmp_path, name)
+        cases[name] = {"code": code, "workload": workload, "optimizer": optimizer}
+        cases[name] |= {"lr": LR, "steps": [STEPS, 10 * STEPS]}
+    (tmp_path / "cases.json").write_text(json.dumps(cases))
+    assert "adjust_lr_fn='match_rms_adamw'. AdamW" in cases["muon"]["code"]
+    assert "model.float()" not in cases["overflow"]["code"]
+
+    run_module(2, "tests.integration.torch.ranks.printed_changes", tmp_path)
+    losses = json.loads((tmp_path / "losses.json").read_text())
+    print(expected, losses)
+    for name, (short, long) in losses.items():
+        # The sampler has another order of the data, and the hook another first factor.
+        tolerance = 0.05 if name in ("balanced", "powersgd") else 1e-3
+        assert short == pytest.approx(expected[name], rel=tolerance), name
+        assert long < 0.7 * short, name
