@@ -1,16 +1,18 @@
 """A DDP script with only an answer's printed changes trains as the trial did."""
 
 import json
+import runpy
+from dataclasses import replace
 
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.config.training_call import format_ddp_changes
 from dsgd_bench.report import read_report
-from dsgd_bench.spec.trial import AlgorithmSpec
+from dsgd_bench.report.answer.training_code import format_code
+from dsgd_bench.spec.cell import CellSpec
 from tests.support.processes.user_scripts import run_module
 
-pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
+torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -74,11 +76,20 @@ CASES = {
 """The workload, the script's optimizers and the algorithm."""
 
 
+def find_initial_loss(folder, name):
+    workload = runpy.run_path(str(folder / "model.py"))[name]()
+    x, y = workload.get("collate", torch.utils.data.default_collate)(
+        list(workload["train"])
+    )
+    return workload["loss"](workload["model"](x), y).item()
+
+
 def simulate(folder, name):
     """Return the printed changes of a case, and its trial's final loss."""
     workload, optimizer, algorithm = CASES[name]
+    target = {"loss": 0.98 * find_initial_loss(folder, workload)}
     tables = {
-        "study": {"name": name, "ranks": 2, "budget": {"steps": STEPS}},
+        "study": {"ranks": 2, "budget": {"steps": STEPS}},
         "problem": {
             "kind": "torch",
             "workload": f"{folder}/model.py:{workload}",
@@ -91,16 +102,17 @@ def simulate(folder, name):
         },
         "algorithm": algorithm,
         "compute": {"mode": "emulated", "seconds": 0.001},
-        "measure": {"target": {"loss": 1e9}, "snapshots": 2, "stop_at_target": False},
+        "measure": {"target": target, "snapshots": 3, "stop_at_target": False},
     }
-    db.simulate(db.read_study(tables), results=folder, progress=False)
-    (study,) = read_report(folder / name).studies
+    db.simulate(db.read_study(tables), results=folder / name, progress=False)
+    (study,) = read_report(folder / name / "study").studies
     (row,) = study.columns[0].verdict.configs
-    (code,) = (note.text for note in study.overview.notes if note.is_code)
+    run = row.group.first
     if name == "powersgd":  # only a race puts it on all-reduce's side
-        form = AlgorithmSpec(name, dict(row.trial.settings))
-        code = "\n".join(["# model.float()", *format_ddp_changes(form, BATCH, 1)])
-    return code, row.group.first.quality.loss
+        trial = replace(run.trial, cell=CellSpec(is_ddp_hook=True))
+        return "\n".join(format_code(replace(run, trial=trial))), run.quality.loss
+    (code,) = (note.text for note in study.overview.notes if note.is_code)
+    return code, run.quality.loss
 
 
 def test_the_script_has_the_trials_loss_and_goes_on_learning(tmp_path):
@@ -112,13 +124,13 @@ def test_the_script_has_the_trials_loss_and_goes_on_learning(tmp_path):
         cases[name] |= {"lr": LR, "steps": [STEPS, 10 * STEPS]}
     (tmp_path / "cases.json").write_text(json.dumps(cases))
     assert "adjust_lr_fn='match_rms_adamw'. AdamW" in cases["muon"]["code"]
+    assert "powerSGD_hook" in cases["powersgd"]["code"]
     assert "model.float()" not in cases["overflow"]["code"]
 
     run_module(2, "tests.integration.torch.ranks.printed_changes", tmp_path)
     losses = json.loads((tmp_path / "losses.json").read_text())
-    print(expected, losses)
     for name, (short, long) in losses.items():
         # The sampler has another order of the data, and the hook another first factor.
-        tolerance = 0.05 if name in ("balanced", "powersgd") else 1e-3
+        tolerance = 0.02 if name in ("balanced", "powersgd") else 1e-3
         assert short == pytest.approx(expected[name], rel=tolerance), name
         assert long < 0.7 * short, name

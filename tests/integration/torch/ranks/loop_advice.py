@@ -46,6 +46,8 @@ def run_printed_call(form, inner=SGD, clipping="", **options):
     )
 
     def train(optimizer, loader):
+        if "sampler" in names:
+            loader = DataLoader(dataset, batch_sampler=names["sampler"])
         for number, batch in enumerate(loader, 1):
             with spy as started:
                 (model(batch).square().mean() / ACCUMULATION).backward()

@@ -1,5 +1,6 @@
 """Checks that run the scripts of `recommend` inside an existing job."""
 
+import re
 import sys
 import tempfile
 from unittest import mock
@@ -113,10 +114,11 @@ def the_constructor_accepts_every_plan():
         for method in methods:
             model = models[method.layout.is_sharded]
             inner = torch.optim.SGD(model.parameters(), 0.1)
-            scope = names | {"model": model, "optimizer": inner, "data": range(999)}
-            for line in script.key_lines(Plan(method, BATCH)):
-                if line.startswith(("sampler", "optimizer")):
-                    exec(line, scope)
+            scope = {"model": model, "optimizer": inner, "dataset": range(999)}
+            scope["sequence_length"] = BATCH.sequence_tokens
+            code = "\n".join(script.key_lines(Plan(method, BATCH)))
+            if call := re.search(r"(?s)(from dsgd.*\n)with (.*) as optimizer:", code):
+                exec(f"{call[1]}optimizer = {call[2]}", scope)
             count += scope["optimizer"] is not inner
     assert count > 150
 

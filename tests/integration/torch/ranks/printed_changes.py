@@ -19,8 +19,23 @@ from tests.integration.torch.ranks.loop_cases import RANK, SIZE, gloo_process_gr
 from tests.support.manual import import_script
 
 
+def draw_batches(lines, loader, steps):
+    """Yield the indices of the printed sampler's batches, or else of the trial's."""
+    samples = len(loader.dataset)
+    if "batch_sampler=sampler" in lines.code:
+        for epoch in range(steps * SIZE * lines.micro_batch // samples):
+            loader.batch_sampler.set_epoch(epoch)
+            yield from loader.batch_sampler
+        return
+    problem = SimpleNamespace(samples=samples, labels=None)
+    sizes = {"batch": lines.micro_batch, "accumulation": lines.accumulation}
+    batches = Batches(problem, ranks=SIZE, rank=RANK, **sizes)
+    for number in range(steps * lines.accumulation):
+        yield batches.indices(number).tolist()
+
+
 def train(project, case, steps):
-    """Return the final loss of a training on the trial's batches."""
+    """Return the final loss of a training of `steps`."""
     lines = import_script("pasted_lines").PastedLines(case["code"])
     workload = project[case["workload"]]()
     model, data = workload["model"], workload["train"]
@@ -30,21 +45,10 @@ def train(project, case, steps):
     optimizers = project[case["optimizer"]](list(model.named_parameters()), case["lr"])
     schedulers = [CosineAnnealingLR(optimizer, steps) for optimizer in optimizers]
 
-    def read_batches(loader):
-        if "batch_sampler=sampler" in lines.code:
-            for epoch in range(steps * SIZE * lines.micro_batch // len(data)):
-                loader.batch_sampler.set_epoch(epoch)
-                own = {"batch_sampler": loader.batch_sampler, "collate_fn": collate}
-                yield from DataLoader(data, **own)
-            return
-        problem = SimpleNamespace(samples=len(data), labels=None)
-        sizes = {"batch": lines.micro_batch, "accumulation": lines.accumulation}
-        order = Batches(problem, ranks=SIZE, rank=RANK, **sizes)
-        for number in range(steps * lines.accumulation):
-            yield collate([data[index] for index in order.indices(number)])
-
     def run_loop(model, optimizer, loader):
-        for number, (x, y) in enumerate(read_batches(loader), 1):
+        order = draw_batches(lines, loader, steps)
+        batches = DataLoader(data, batch_sampler=order, collate_fn=collate)
+        for number, (x, y) in enumerate(batches, 1):
             with lines.accumulating(model, number):
                 (workload["loss"](model(x), y) / lines.accumulation).backward()
             if lines.ends_step(number):

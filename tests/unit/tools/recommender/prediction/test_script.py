@@ -41,8 +41,8 @@ def test_only_fine_tuning_with_local_adams_raises_the_threshold(kind, factor, fr
     assert names["MAX_GRAD_NORM"] == (factor if frozen else 1)
     assert loop.count("MAX_GRAD_NORM") == 1
     if factor > 1:
-        shown = " ".join(script.key_lines(plan, ddp_batch=ddp_batch))
-        assert f"max_grad_norm={names['MAX_GRAD_NORM']})" in shown
+        shown = " ".join(script.key_lines(plan, ddp_batch)).replace("# ", "")
+        assert "pass max_grad_norm" in shown
         assert f"12 times that to fine-tune, if DDP takes {ddp_batch:,} tokens" in shown
 
 
