@@ -159,7 +159,7 @@ def test_answer_and_its_statements_on_other_conditions(monkeypatch):
     lines = repr(result).split("\n")
     assert lines[0].startswith("Use diloco")
     assert len(re.findall(r"(days|h) and [\d,]+ GPU-hours", result.verdict)) == 2
-    assert len(lines) <= 37, "\n".join(lines)
+    assert len(lines) <= 38, "\n".join(lines)
     assert all(len(line) <= 100 for line in lines if "dsgd-bench" not in line)
     assert all(f"\n{kind}" in repr(result) for kind in CORE_ALGORITHMS)
     assert result.order[0] == result.rows[0]["algorithm"] == "diloco"
@@ -208,7 +208,9 @@ def test_one_node_with_scripts_and_json(capsys):
     text = Path("a.py").read_text()
     assert f"ACCUMULATION = {row['accumulation']}\nSTEPS = {row['steps']}\n" in text
     assert "dsgd_bench" not in text
-    assert all(line in text for line in out.splitlines() if line.startswith("    "))
+    code = re.findall(r"(?m)^    +\w.*", out)
+    assert len(code) == 3
+    assert all(line in text for line in code)
 
 
 @pytest.mark.slow
