@@ -66,7 +66,7 @@ def _explain_loss(small: Point, large: Point) -> str:
         return "gains little"
     before, after = small.config.trial, large.config.trial
     samples = large.seconds * large.throughput / (small.seconds * small.throughput)
-    more_samples = f"needs {samples:.1f} times as many samples"
+    more_samples = f"needs {samples:.1f} times as many samples to the target"
     if (growth := global_batch(after) / global_batch(before)) > 1:
         more_samples += f", with {growth:.3g} times the global batch"
 

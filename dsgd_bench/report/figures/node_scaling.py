@@ -16,7 +16,7 @@ from dsgd_bench.analysis.stats.medians import Estimate, estimate
 from dsgd_bench.analysis.winners import median_of_all_runs
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer import scaling_limits
-from dsgd_bench.report.answer.grid import REACHED, describe_outcome
+from dsgd_bench.report.answer.grid import MISSED, REACHED, describe_outcome
 from dsgd_bench.report.answer.scaling import (
     Point,
     Scaling,
@@ -42,7 +42,7 @@ MAX_CONDITIONS = 4
 """Number of conditions that are drawn; the CSV file has all of them."""
 
 WIDTH_INCHES, PHONE_INCHES, PANEL_INCHES, LINE_INCHES = 10.0, 3.95, 3.2, 0.19
-CHARACTERS_PER_INCH = 13
+CHARACTERS_PER_INCH = 12.5
 
 LIMIT_STYLE: dict[str, Any] = {"marker": "o", "ms": 15, "mfc": "none", "ls": ""}
 LINK_STYLE: dict[str, Any] = {"color": style.TEXT_COLOR, "ls": ":", "lw": 1.2}
@@ -121,7 +121,7 @@ def _plot_condition(
     if scaling.winners:
         sentences.append(describe_winners(scaling))
     title = "\n".join(wrapping.fill(text, characters) for text in sentences)
-    place.suptitle(title, x=0.01, ha="left", size=10.5)
+    place.suptitle(title, x=0.01, ha="left", size=10)
 
     handles, labels = [], []
     for name, points in scaling.curves.items():
@@ -134,7 +134,7 @@ def _plot_condition(
         if label not in lines and not label.startswith("_"):
             handles.append(line)
             labels.append(label)
-    labels = [wrapping.fill(label, characters - 4) for label in labels]
+    labels = [wrapping.fill(label, characters - 2) for label in labels]
     place.legend(handles, labels, loc="outside lower left", fontsize=9.5)
     text_lines = "\n".join([title, *labels]).count("\n") + 1
     return rows * PANEL_INCHES + LINE_INCHES * text_lines
@@ -211,11 +211,17 @@ def _mark_limits(axes: Axes, scaling: Scaling, lines: LineStyles) -> None:
             axes.plot(limit.size, limit.seconds or nan, color=color, **LIMIT_STYLE)
             label = f"stops scaling: beyond this size, {rule}"
             axes.plot([], [], color=style.TEXT_COLOR, label=label, **LIMIT_STYLE)
-        outcomes = {str(x.size): describe_outcome(x.config) for x in points}
+        outcomes = {str(x.size): _name_outcome(x.config) for x in points}
         for outcome in sorted(set(outcomes.values()) - {REACHED}):
             sizes = join_names([x for x in outcomes if outcomes[x] == outcome])
             untimed.setdefault(outcome, []).append(f"{name} on {sizes}")
     add_note(axes, untimed)
+
+
+def _name_outcome(config: ConfigSummary) -> str:
+    outcome = describe_outcome(config)
+    is_cut = outcome == MISSED and config.group.is_raced
+    return "cut short by the race" if is_cut else outcome
 
 
 def caption(scalings: Sequence[Scaling]) -> str:

@@ -124,8 +124,8 @@ def test_the_legend_says_where_and_why_each_curve_stops():
         " per node, spending 100 % of the time transferring data.",
         "AD-PSGD still scales at 4 nodes, with a parallel efficiency of 50 %.",
         "DASGD stops scaling at 2 nodes: on 4, it missed the target.",
-        "SGP stops scaling at 1 node: on 4, it needs 4.0 times as many samples, with 4"
-        " times the global batch.",
+        "SGP stops scaling at 1 node: on 4, it needs 4.0 times as many samples to the"
+        " target, with 4 times the global batch.",
     ]
 
 
