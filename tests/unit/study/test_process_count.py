@@ -72,5 +72,5 @@ def test_the_option_replaces_the_default(command, monkeypatch, options, count):
     def exit_with_processes(*arguments):
         raise SystemExit(arguments[-1])
 
-    monkeypatch.setattr(simulation, "simulate_study", exit_with_processes)
+    monkeypatch.setattr(simulation, "open_simulator", exit_with_processes)
     assert command("simulate", "smoke", *options)[0] == count
