@@ -23,24 +23,20 @@ from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import (
     RunGroup,
-    censored_time_to_target,
+    missed_target,
+    pair_by_repeat,
     seconds_per_epoch,
 )
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, Entry, name_rows
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
-from dsgd_bench.analysis.metrics.run_record import TrialInfo
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import (
-    PairedComparison,
-    Significance,
-    holm_significance,
-    pairs_needed,
-)
+from dsgd_bench.analysis.stats.paired import CensoredTime, PairedComparison, compare_pairs
+from dsgd_bench.analysis.stats.speedup_interval import SHIPPED_ALLOWANCE, TUNING_ALLOWANCE, Significance
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.spec.own_batch import list_replaced_keys
-from dsgd_bench.spec.tuning import TOLERANCE
 
 REFERENCE = BASELINE
 """Name of the reference algorithm, for use where no `ConfigSummary` is available."""
@@ -56,6 +52,9 @@ DISTURBANCE_PREFIXES = ("slowdown.", labels.FAILURES_PREFIX)
 
 UNTUNED = "untuned"
 """End of the label of an untuned configuration in a study with tuned ones."""
+
+MAX_SHARING_RATIO = 1.1
+"""Ratio of two rows' costs of shared cores above which it discounts a lead."""
 
 
 @dataclass(frozen=True)
@@ -85,15 +84,11 @@ class ConfigSummary:
         Paired ratio of the time to the reference's time; below 1 is faster. It uses
         time to target if the study has a target, and time per epoch otherwise.
     significance : Significance or None
-        Result of the significance test against the reference, corrected for all
-        configurations that share the reference.
+        Whether the interval of that ratio excludes 1. It is widened for the rivals that
+        share the reference.
     more_repeats : int or None
         Estimated number of additional repeats needed for significance. None if the
-        result is already significant, if no number would suffice, for the control,
-        and if the difference is known to be within the precision of the search.
-    below_resolution : bool
-        Whether the difference from the reference is smaller than the resolution of the
-        times, so that more repeats would not help.
+        result is already significant, if no number would suffice, and for the control.
     display_name : str
         The name of its row in the answer, which the forms of an algorithm share.
     shared : RunGroup or None
@@ -114,7 +109,6 @@ class ConfigSummary:
     relative_to_reference: Estimate | None = None
     significance: Significance | None = None
     more_repeats: int | None = None
-    below_resolution: bool = False
     display_name: str = ""
     shared: RunGroup | None = None
     condition_name: str = ""
@@ -484,55 +478,86 @@ def _settings_except(group: RunGroup, ignore: tuple[str, ...]) -> dict[str, Any]
     }
 
 
-def _compare_with_reference(summary: ConfigSummary) -> PairedComparison | None:
-    """Compare a configuration with its reference, pairing runs by repeat."""
-    group, reference = summary.group, summary.reference
-    if reference is None or summary.is_reference or summary.reference_missed_target:
-        return None
-    if find_slower_jobs(group.runs + reference.runs):
-        return None
-    if not group.first.trial.target:
-        return group.compare_times(reference, seconds_per_epoch)
-    return (
-        group.compare_times(reference, censored_time_to_target)
-        if group.reached
-        else None
+def count_rivals(configs: Sequence[ConfigSummary]) -> int:
+    """Return the number of comparisons for which a condition's intervals are widened.
+
+    Every form of a rival counts. With only one side, all rows but the fastest do.
+    """
+    contenders = [config for config in configs if config.can_win]
+    rivals = sum(not config.trial.is_all_reduce for config in contenders)
+    return rivals if 0 < rivals < len(contenders) else max(len(contenders) - 1, 1)
+
+
+def choose_allowance(first: RunGroup, second: RunGroup, ratio: float) -> float:
+    """Return the allowance for a `ratio` of the first group's time to the second's.
+
+    If shared cores cost the slower group clearly more, it covers that factor.
+    """
+    is_shipped = all(map(_has_shipped_rate, (first, second)))
+    allowance = SHIPPED_ALLOWANCE if is_shipped else TUNING_ALLOWANCE
+    slower, faster = (
+        group.median(lambda run: run.times.sharing_cost)
+        for group in ((first, second) if ratio > 1 else (second, first))
     )
+    if slower and faster and slower / faster > MAX_SHARING_RATIO:
+        return max(allowance, slower / faster)
+    return allowance
+
+
+def _has_shipped_rate(group: RunGroup) -> bool:
+    """Return whether a group ran at a rate of our tables, and as it was searched."""
+    is_searched = group.first.trial.origins.get("rate") == "searched"
+    # Only the record of a shipped search has a batch of its own.
+    return is_searched and group.tuning is not None and group.tuning.global_batch > 0
+
+
+def compare_groups(
+    first: RunGroup, second: RunGroup, rivals: int = 1, allowance: float | None = None
+) -> PairedComparison | None:
+    """Compare two groups' times to target, or else per epoch, on their shared seeds."""
+    pairs = [
+        (own, other)
+        for run, other_run in pair_by_repeat(first.runs, second.runs, lambda run: run)
+        if (own := _read_time(first, run)) and (other := _read_time(second, other_run))
+    ]
+    if allowance is None and (plain := compare_pairs(pairs)):
+        allowance = choose_allowance(first, second, plain.ratio.value)
+    return compare_pairs(pairs, allowance=allowance or 1.0, comparisons=rivals)
+
+
+def _read_time(group: RunGroup, run: RunMetrics) -> CensoredTime | None:
+    if not run.trial.target:
+        return seconds_per_epoch(run)
+    if missed_target(run):
+        return CensoredTime(group.find_allowed_seconds(run) or inf, done=False)
+    return CensoredTime(run.target.seconds) if run.target.seconds else None
 
 
 def _add_significance(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
-    """Add significance tests; configurations with one reference form a test family."""
-    tested = list(summaries)
-    families: dict[int, dict[int, PairedComparison]] = {}
-    for index, summary in enumerate(summaries):
-        if (paired_result := _compare_with_reference(summary)) is not None:
-            families.setdefault(id(summary.reference), {})[index] = paired_result
-    for family in families.values():
-        results = holm_significance(list(family.values()))
-        for (index, comparison), result in zip(family.items(), results, strict=True):
-            needs_repeats = (
-                result is Significance.INCONCLUSIVE
-                and not summaries[index].is_control
-                and not _is_tuned_tie(summaries[index], comparison.ratio)
-            )
-            pairs = pairs_needed(comparison, len(family)) if needs_repeats else None
-            tested[index] = replace(
-                summaries[index],
-                relative_to_reference=comparison.ratio,
-                significance=result,
-                more_repeats=pairs - comparison.ratio.count if pairs else None,
-                below_resolution=comparison.below_resolution
-                and not pairs
-                and needs_repeats,
-            )
-    return tested
+    """Return the configurations with their ratios to their references."""
+    families: dict[int, list[ConfigSummary]] = {}
+    for summary in summaries:
+        families.setdefault(id(summary.reference), []).append(summary)
+    rivals = {key: count_rivals(family) for key, family in families.items()}
+    return [_compare_with_reference(x, rivals[id(x.reference)]) for x in summaries]
 
 
-def _is_tuned_tie(summary: ConfigSummary, ratio: Estimate) -> bool:
-    """Return whether the whole interval of a ratio is within a search's precision."""
-    tuned = summary.group.tuning and summary.reference and summary.reference.tuning
-    within = ratio.low > 1 / (1 + TOLERANCE) and ratio.high < 1 + TOLERANCE
-    return bool(tuned and ratio.confidence and within)
+def _compare_with_reference(summary: ConfigSummary, rivals: int) -> ConfigSummary:
+    group, reference = summary.group, summary.reference
+    if reference is None or summary.is_reference or summary.reference_missed_target:
+        return summary
+    has_missed = summary.trial.target and not group.reached
+    if has_missed or find_slower_jobs(group.runs + reference.runs):
+        return summary
+    if (comparison := compare_groups(group, reference, rivals)) is None:
+        return summary
+    needed = None if summary.is_control else comparison.pairs_needed
+    return replace(
+        summary,
+        relative_to_reference=comparison.ratio,
+        significance=comparison.significance,
+        more_repeats=needed - comparison.ratio.count if needed else None,
+    )
 
 
 def _predicted_slowdown(group: RunGroup) -> float | None:

@@ -1,7 +1,7 @@
 """Ranking of the environment settings that a machine file sweeps, per algorithm.
 
-Runs are paired by seed, and the fastest setting is tested in the same way as the
-fastest algorithm (`leader`).
+Runs are paired by seed. They share their learning rate, so the intervals have no
+allowance for the tuning.
 """
 
 from collections.abc import Sequence
@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from math import inf
 
 from dsgd_bench.analysis import labels
-from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
+from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary, compare_groups
 from dsgd_bench.analysis.labels import ENV_PREFIX
-from dsgd_bench.analysis.leader import Lead, measure_lead
+from dsgd_bench.analysis.stats.paired import PairedComparison
+from dsgd_bench.analysis.stats.speedup_interval import NO_ALLOWANCE
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.analysis.winners import median_seconds, sort_by_time
 
@@ -24,15 +25,15 @@ class EnvRanking:
     ----------
     condition : str
         The other conditions that the study varies; empty if none.
-    best, leads
-        The fastest setting, and its lead over each other one, fastest first.
+    best, others
+        The fastest setting, and each other one with its relative time, fastest first.
     keys : list of str
         The variables that differ, as ``env.NAME``.
     """
 
     condition: str
     best: ConfigSummary
-    leads: list[Lead]
+    others: list[tuple[ConfigSummary, PairedComparison | None]]
     keys: list[str]
 
     def setting(self, config: ConfigSummary) -> str:
@@ -65,10 +66,10 @@ def rank_settings(configs: Sequence[ConfigSummary]) -> list[EnvRanking]:
             continue
         best, *rivals = sort_by_time(members)
         if rivals and not best.is_control and median_seconds(best) < inf:
-            leads = [measure_lead(best, rival, len(members)) for rival in rivals]
+            compared = [(x, compare_groups(x.group, best.group, len(rivals), NO_ALLOWANCE)) for x in rivals]
             parts = [labels.format_settings(trial.factors, case_keys)]
             parts += [f"slowdown {trial.slowdown}"] * slowdowns_vary
             keys = labels.varying_keys([m.group.first.trial.factors for m in members])
             condition = ", ".join(filter(None, parts))
-            rankings.append(EnvRanking(condition, best, leads, keys))
+            rankings.append(EnvRanking(condition, best, compared, keys))
     return rankings

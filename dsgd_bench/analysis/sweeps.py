@@ -1,18 +1,16 @@
 """Best-against-best comparison of algorithms whose settings a study sweeps by hand.
 
 The best configuration of each algorithm is selected on the same runs that measure it,
-which favors algorithms with more configurations. The significance test is therefore
-corrected (Bonferroni) for every pair of configurations that could have been selected.
+which favors algorithms with more configurations. The interval is therefore widened for
+all configurations of the rivals.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dsgd_bench.analysis.aggregation import censored_time_to_target
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_groups, count_rivals
 from dsgd_bench.analysis.labels import RECOVERY_KEY
-from dsgd_bench.analysis.stats.alpha_spending import ALPHA
-from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.paired import PairedComparison
 from dsgd_bench.analysis.winners import sort_by_time
 
 
@@ -26,16 +24,13 @@ class SweepBest:
         The configuration with the lowest median time to target.
     candidates : int
         Number of configurations from which it was selected.
-    relative_to_reference : Estimate or None
-        Paired ratio of its time to the best AllReduce-SGD's time; below 1 is faster.
-    significant : bool
-        Whether that ratio differs significantly from 1.
+    comparison : PairedComparison or None
+        Its time relative to that of the best AllReduce-SGD.
     """
 
     config: ConfigSummary
     candidates: int
-    relative_to_reference: Estimate | None = None
-    significant: bool = False
+    comparison: PairedComparison | None
 
 
 def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
@@ -63,9 +58,14 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
     sweeps = list(families.values())
     if len(sweeps) < 2 or not any(map(_is_swept_by_hand, sweeps)):
         return []
-    reference = next((sweep for sweep in sweeps if sweep[0].is_reference), [])
-    pairs = len(reference) * (sum(map(len, sweeps)) - len(reference))
-    return [_compare(sweep, reference, pairs) for sweep in sweeps]
+    reference = next((sweep[0] for sweep in sweeps if sweep[0].is_reference), None)
+    found, rivals = [], count_rivals(configs)
+    for sweep in sweeps:
+        best, comparison = sweep[0], None
+        if reference and best is not reference and best.group.reached:
+            comparison = compare_groups(best.group, reference.group, rivals)
+        found.append(SweepBest(best, len(sweep), comparison))
+    return found
 
 
 def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:
@@ -79,19 +79,3 @@ def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:
         )
         > 1
     )
-
-
-def _compare(
-    sweep: Sequence[ConfigSummary], reference: Sequence[ConfigSummary], pairs: int
-) -> SweepBest:
-    """Compare the first configurations of two sorted sweeps."""
-    best = sweep[0]
-    comparison = None
-    if reference and sweep is not reference and best.group.reached:
-        comparison = best.group.compare_times(
-            reference[0].group, censored_time_to_target
-        )
-    if comparison is None:
-        return SweepBest(best, len(sweep))
-    significant = comparison.sequential_p * pairs <= ALPHA
-    return SweepBest(best, len(sweep), comparison.ratio, significant)

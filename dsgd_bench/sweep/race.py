@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
+from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS, PRECISION, estimate_speedup
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.spec.cell import MISS_FACTOR
@@ -56,9 +56,9 @@ lower ones are slower on those seeds."""
 ASSUMED_SPREAD = 0.15
 """The standard deviation of the logarithm of a time, until two runs can show it."""
 
-MIN_SEEDS, PRECISION, MAX_TRAININGS = 4, 1.2, 100
-"""After these seeds, a race ends once its interval spans at most this factor each way,
-or once a further round would exceed the samples of so many trainings."""
+MAX_TRAININGS = 100
+"""After `MIN_SEEDS`, a race also ends once a further round would exceed the samples of
+this many trainings."""
 
 PLAIN_SEEDS = 2
 """The seeds of plain DDP, and of all-reduce if every rival has crashed."""

@@ -26,7 +26,8 @@ from threadpoolctl import threadpool_limits
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.decision.estimate import SpeedupEstimate, list_candidates
+from dsgd_bench.analysis.decision.estimate import list_candidates
+from dsgd_bench.analysis.decision.result import Result
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TargetMetrics
 from dsgd_bench.analysis.metrics.step_time import measure_throughput_error
 from dsgd_bench.api.simulated_seeds import SEEDS_VARIABLE
@@ -119,11 +120,11 @@ def scale_times(run: RunMetrics, factor: float) -> RunMetrics:
     )
 
 
-def estimate_all(seeds: Sequence[Sequence[RunMetrics]]) -> Iterator[SpeedupEstimate]:
+def estimate_all(seeds: Sequence[Sequence[RunMetrics]]) -> Iterator[Result]:
     """Yield the estimate of each seed's runs, unless it is withheld."""
     for runs in seeds:
         (verdict,) = decide(compare_configs(group_runs(runs)))
-        if isinstance(verdict.estimate, SpeedupEstimate):
+        if isinstance(verdict.estimate, Result):
             yield verdict.estimate
 
 
@@ -141,9 +142,10 @@ def describe_accuracy(seeds: Sequence[Sequence[RunMetrics]]) -> str:
     estimates = list(estimate_all(seeds))
     accurate = covered = 0
     for estimate in estimates:
-        truth = speedups[estimate.leader.trial.label]
-        accurate += abs(log(estimate.speedup / truth)) <= log(TOLERANCE)
-        covered += estimate.interval[0] <= truth <= estimate.interval[1]
+        truth = speedups[require(estimate.rival).trial.label]
+        low, high = require(estimate.interval)
+        accurate += abs(log(require(estimate.speedup) / truth)) <= log(TOLERANCE)
+        covered += low <= truth <= high
     equal = [
         [scale_times(run, speedups.get(run.trial.label, 1.0)) for run in runs]
         for runs in seeds

@@ -1,20 +1,31 @@
-"""The one result of a condition, which every part of a report reads."""
+"""The one result of a condition, and the one rule that decides it.
+
+A side wins if and only if the interval of the speedup excludes 1. Every part of a
+report reads the `Result`, whether its times are measured, raced or simulated.
+"""
 
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from statistics import median
+from typing import NamedTuple
 
-from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.estimate import RowTime
-from dsgd_bench.analysis.metrics.run_record import per_epoch
+from dsgd_bench.analysis.aggregation import pair_by_repeat
+from dsgd_bench.analysis.comparison import ConfigSummary, compare_groups, select_seeds
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
+from dsgd_bench.analysis.stats.paired import PairedComparison
+from dsgd_bench.analysis.stats.speedup_interval import MINOR_GAIN, Significance
 
 
 class Outcome(StrEnum):
-    """The order of the best rival and the baseline; `AHEAD` is not significant."""
+    """The order of the best rival and the baseline.
+
+    An interval that includes 1 is `TOO_CLOSE` if it ends below `MINOR_GAIN`. With a
+    wider one or none, a side is only `AHEAD`.
+    """
 
     WIN = "win"
     AHEAD = "ahead"
     TOO_CLOSE = "too close to call"
-    TIE = "tie"
     UNRELIABLE = "unreliable"
     UNOPPOSED = "unopposed"
     NO_WINNER = "no winner"
@@ -35,6 +46,14 @@ class Remedy(StrEnum):
     CONFIRM = "confirm"
     ESTIMATE = "estimate"
     REPEATS = "repeats"
+
+
+class RowTime(NamedTuple):
+    """A row's time and epochs."""
+
+    config: ConfigSummary
+    seconds: float
+    epochs: float
 
 
 @dataclass(frozen=True)
@@ -74,9 +93,8 @@ class Result:
         The compared rows; without both kinds, the fastest row and the runner-up.
     speedup, interval
         The baseline's time over the rival's, and its 95 % confidence interval.
-    is_bound : bool
-        Whether the slower row missed the target, so that `speedup` is only a bound. In
-        a race, a miss of either row counts.
+    misses : (int, int)
+        Number of the compared runs of `rival` and of `baseline` that missed the target.
     seeds : int
         Number of the runs or seeds of the `basis`.
     factors : (float, float) or None
@@ -100,7 +118,7 @@ class Result:
     baseline: ConfigSummary | None = None
     speedup: float | None = None
     interval: tuple[float, float] | None = None
-    is_bound: bool = False
+    misses: tuple[int, int] = (0, 0)
     basis: Basis = Basis.RUNS
     seeds: int = 0
     factors: tuple[float, float] | None = None
@@ -117,6 +135,18 @@ class Result:
         return self.leader if self.outcome is Outcome.WIN else None
 
     @property
+    def advised(self) -> ConfigSummary | None:
+        """The row to use: the `leader`, or all-reduce if no rival can gain much."""
+        if self.outcome is not Outcome.TOO_CLOSE:
+            return self.leader
+        return self.baseline if self.is_over_all_reduce else self.rival
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether a run missed the target, so that `speedup` is only a bound."""
+        return any(self.misses)
+
+    @property
     def is_over_all_reduce(self) -> bool:
         """Whether another algorithm is compared with all-reduce."""
         rival, baseline = self.rival, self.baseline
@@ -127,6 +157,11 @@ class Result:
     def rival_leads(self) -> bool:
         """Whether another algorithm wins against all-reduce, or is ahead of it."""
         return self.is_over_all_reduce and self.leader is self.rival
+
+    @property
+    def rival_wins(self) -> bool:
+        """Whether another algorithm wins against all-reduce."""
+        return self.rival_leads and self.outcome is Outcome.WIN
 
     @property
     def throughput_ratio(self) -> float | None:
@@ -141,9 +176,18 @@ class Result:
             return None
         return baseline_seconds / rival_seconds
 
+    def put_faster_first(self) -> "Result":
+        """Return the same comparison with the faster side as its `rival`."""
+        if self.leader is None:
+            is_slower = (self.speedup or 1.0) < 1
+        else:
+            is_slower = self.leader is self.baseline
+        return self.swap_sides() if is_slower else self
+
     def swap_sides(self) -> "Result":
         """Return the same comparison with `rival` and `baseline` exchanged."""
         result = replace(self, rival=self.baseline, baseline=self.rival)
+        result = replace(result, misses=self.misses[::-1])
         if self.speedup:
             result = replace(result, speedup=1 / self.speedup)
         if self.interval:
@@ -158,10 +202,11 @@ class Result:
         """Return the result as JSON values."""
         return {
             "outcome": self.outcome,
-            "winner": _get_label(self.winner),
-            "leader": _get_label(self.leader),
-            "rival": _get_label(self.rival),
-            "baseline": _get_label(self.baseline),
+            "winner": get_label(self.winner),
+            "leader": get_label(self.leader),
+            "advised": get_label(self.advised),
+            "rival": get_label(self.rival),
+            "baseline": get_label(self.baseline),
             "speedup": self.speedup,
             "interval": self.interval,
             "is_bound": self.is_bound,
@@ -174,5 +219,64 @@ class Result:
         }
 
 
-def _get_label(config: ConfigSummary | None) -> str | None:
+def get_label(config: ConfigSummary | None) -> str | None:
+    """Return the name by which programs know a row."""
     return config.algorithm if config else None
+
+
+def decide_result(
+    rival: ConfigSummary,
+    baseline: ConfigSummary,
+    comparison: PairedComparison,
+    basis: Basis,
+) -> Result:
+    """Return the result, given the ratio of the baseline's time to the rival's."""
+    ratio, (baseline_misses, rival_misses) = comparison.ratio, comparison.misses
+    is_rival_faster = (ratio.value, baseline_misses) > (1, rival_misses)
+    result = Result(
+        Outcome.AHEAD,
+        rival if is_rival_faster else baseline,
+        rival,
+        baseline,
+        speedup=ratio.value,
+        interval=(ratio.low, ratio.high) if ratio.confidence else None,
+        misses=(rival_misses, baseline_misses),
+        basis=basis,
+        seeds=ratio.count,
+    )
+    if comparison.significance is not Significance.INCONCLUSIVE:
+        return replace(result, outcome=Outcome.WIN)
+    # If the baseline has missed the target, the rival's gain has no upper limit.
+    if result.interval and ratio.high < MINOR_GAIN and not baseline_misses:
+        return replace(result, outcome=Outcome.TOO_CLOSE, leader=None)
+    return replace(result, repeats=comparison.pairs_needed or 0)
+
+
+def compare_runs(
+    rival: ConfigSummary,
+    baseline: ConfigSummary,
+    basis: Basis,
+    *,
+    rivals: int = 1,
+    seeds: list[int] | None = None,
+) -> Result | None:
+    """Return the result of two rows' runs on `seeds`; None if they have no pair.
+
+    The interval is widened for the number of `rivals` from which `rival` was chosen.
+    """
+    own, other = (
+        (select_seeds(row, seeds) if seeds else row).group for row in (rival, baseline)
+    )
+    if (comparison := compare_groups(other, own, rivals)) is None:
+        return None
+    result = decide_result(rival, baseline, comparison, basis)
+    if pairs := pair_by_repeat(own.runs, other.runs, _measure_throughput):
+        gain = median(first / second for first, second in pairs)
+        result = replace(result, factors=(gain, gain / comparison.ratio.value))
+    return result
+
+
+def _measure_throughput(run: RunMetrics) -> float | None:
+    """Return the epochs per second up to the target, with any final all-reduce."""
+    epochs, seconds = run.target.epochs, run.target.seconds
+    return epochs / seconds if epochs and seconds else None

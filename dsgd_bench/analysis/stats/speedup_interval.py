@@ -24,6 +24,16 @@ SHIPPED_ALLOWANCE = 1.05
 NO_ALLOWANCE = 1.0
 """The allowance where no tuning could change the ratio, as between two jobs."""
 
+MIN_SEEDS, PRECISION = 4, 1.2
+"""After these seeds, further ones are added only while the interval spans more than
+this factor each way. An end that depended on its position would name false winners."""
+
+MINOR_GAIN = 1.2
+"""If an interval includes 1 and ends below this speedup, all-reduce is advised."""
+
+LOG_DIGITS, MAX_FACTOR = 12, 1e6
+"""The decimal places of a log ratio, and the factor from which there is no interval."""
+
 
 class Significance(Enum):
     """The position of an interval relative to 1.
@@ -67,22 +77,33 @@ def estimate_speedup(
     *,
     allowance: float = TUNING_ALLOWANCE,
     comparisons: int = 1,
+    shared_error: float = 0.0,
 ) -> SpeedupInterval:
     """Return Student's interval for one positive, finite ratio per seed.
 
     Parameters
     ----------
     allowance : float
-        The factor for an error that all ratios share.
+        The factor by which the tuning may have moved all ratios.
     comparisons : int
         Number of intervals that must all hold, or from which this one was selected.
         They share the error rate equally (Bonferroni).
+    shared_error : float
+        The standard error of a measurement that is part of every log ratio.
     """
-    logarithms = [math.log(ratio) for ratio in ratios]
-    count, error = len(logarithms), math.inf
+    # Rounding errors must not separate equal times.
+    logarithms = [round(math.log(ratio), LOG_DIGITS) for ratio in ratios]
+    count, factor = len(logarithms), math.inf
     if count > 1:
-        quantile = t_quantile(count - 1, 1 - (1 - CONFIDENCE) / comparisons)
-        error = quantile * statistics.stdev(logarithms) / math.sqrt(count)
-    half_width = math.hypot(error, math.log(allowance))
-    factor = math.exp(half_width) if half_width < math.log(1e100) else math.inf
+        error = math.hypot(statistics.stdev(logarithms) / count**0.5, shared_error)
+        factor = compute_factor(error, count, allowance, comparisons)
     return SpeedupInterval(math.exp(statistics.fmean(logarithms)), factor)
+
+
+def compute_factor(
+    error: float, count: int, allowance: float, comparisons: int
+) -> float:
+    """Return exp(h), given the standard error of the mean of `count` log ratios."""
+    quantile = t_quantile(count - 1, 1 - (1 - CONFIDENCE) / comparisons)
+    half_width = math.hypot(quantile * error, math.log(allowance))
+    return math.exp(half_width) if half_width < math.log(MAX_FACTOR) else math.inf

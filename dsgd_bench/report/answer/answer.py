@@ -69,7 +69,7 @@ def build_overview(
         overview = Overview(sentences=sentences, caveats=tuple(caveats))
 
     if len(columns) > 1:
-        sections = winners.build_section(configs), throughput.build_section(columns)
+        sections = winners.build_section(verdicts), throughput.build_section(columns)
         overview = replace(
             overview,
             sections=tuple(filter(None, sections)),
@@ -132,7 +132,7 @@ def _split_result(place: str, column: Column) -> ResultText:
     subject, settings = "", ""
     if result.leader:
         subject = names.name_side(result.leader, result)
-        if result.basis in result_lines.AVERAGED:  # no evidence precedes the subject
+        if result.winner and result.basis in result_lines.AVERAGED:  # it comes first
             subject = names.name_subject(result.leader, result)
         settings = training.describe_settings(result.leader)
     return ResultText(
@@ -142,7 +142,7 @@ def _split_result(place: str, column: Column) -> ResultText:
         remarks=" ".join(result_lines.list_remarks(column.verdict)),
         why=result_lines.explain_result(column.verdict),
         settings=settings,
-        is_missing=not column.verdict.winner or result.outcome is Outcome.UNRELIABLE,
+        is_missing=not column.verdict.fastest or result.outcome is Outcome.UNRELIABLE,
     )
 
 

@@ -54,7 +54,7 @@ class Point(NamedTuple):
     @property
     def rival_wins(self) -> bool:
         """Whether a rival is significantly faster than all-reduce."""
-        return bool(self.result.winner) and self.result.rival_leads
+        return self.result.rival_wins
 
 
 class Scan(NamedTuple):
@@ -121,7 +121,7 @@ def list_size_scans(columns: Sequence[Column]) -> list[list[Column]]:
     scans = []
     for sizes in conditions.values():
         has_lead = any(
-            x.verdict.beats_all_reduce or x.verdict.result.rival_leads for x in sizes
+            x.verdict.result.rival_leads for x in sizes
         )
         if len(sizes) > 1 and (has_lead or len(conditions) == 1):
             scans.append(sizes)

@@ -2,10 +2,8 @@
 
 from collections.abc import Sequence
 
-from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis, Outcome
-from dsgd_bench.io.phrases import join_names
-from dsgd_bench.report.answer import names, race_lines
+from dsgd_bench.report.answer import names, race_lines, result_lines
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.tables.numbers import format_range
 
@@ -15,15 +13,17 @@ MAX_PLACES = 2
 
 def describe_finding(columns: Sequence[Column]) -> str:
     """Return any gain over plain DDP, the wins of rivals, and the other leads."""
-    rival_wins, other_wins, ahead = [], [], []
+    rival_wins, other_wins, ahead, close = [], [], [], []
     for column in columns:
         result = column.verdict.result
-        if result.winner and result.rival_leads:
+        if result.rival_wins:
             rival_wins.append(column)
         elif result.winner:
             other_wins.append(column)
         elif result.outcome is Outcome.AHEAD:
             ahead.append(column)
+        elif result.outcome is Outcome.TOO_CLOSE and result.is_over_all_reduce:
+            close.append(column)
 
     sentences = _describe_rival_wins(rival_wins, columns)
     limit = 1 if sentences else MAX_PLACES  # both sentences fit into two lines
@@ -34,11 +34,18 @@ def describe_finding(columns: Sequence[Column]) -> str:
         else:
             sentences.append(f"{subject} is fastest{place}.")
     has_wins = bool(sentences)
+    if close and not has_wins:
+        gain = result_lines.format_most_gain([x.verdict.result for x in close])
+        sentences.append(
+            f"Use {_name_baseline(close)}{_locate(close, columns)}, because no rival"
+            f" could gain more than {gain}."
+        )
     for subject, own in _group_by_leader(ahead).items():
         # Beside a win, an untested lead of all-reduce is no news.
         if not has_wins or own[0].verdict.result.rival_leads:
             place = _locate(own, columns)
-            sentences.append(f"{subject} was ahead{place}, which may be luck.")
+            lead = f"{subject} leads{_describe_lead(own)}{place}"
+            sentences.append(f"{lead}, but that is undecided.")
     parts = [
         *race_lines.describe_best_choice(columns),
         *(sentences or [_describe_no_lead(columns)]),
@@ -48,27 +55,15 @@ def describe_finding(columns: Sequence[Column]) -> str:
 
 
 def _describe_rival_wins(won: Sequence[Column], columns: Sequence[Column]) -> list[str]:
-    """Return one sentence if a rival is among the best in all wins, or else several."""
-    if not won:
-        return []
-    groups = [list(won)]
-    if not _list_common_rivals(won):
-        groups = list(_group_by_leader(won).values())
-
+    """Return a sentence for each rival that wins."""
     sentences = []
-    for group in groups:
-        rivals, result = _list_common_rivals(group), group[0].verdict.result
-        subjects = [config.name for config in rivals]
-        place = _locate(group, columns, limit=MAX_PLACES + 1).strip()
-        if place:
-            opening = f"{names.capitalize(place)}, "
+    for subject, group in _group_by_leader(won).items():
+        rival = group[0].verdict.result.rival
+        if rival and (place := _locate(group, columns, limit=MAX_PLACES + 1).strip()):
+            opening = f"{names.capitalize(place)}, {rival.name}"
         else:
-            opening, subjects[0] = "", names.name_subject(rivals[0], result)
-        verb = "is" if len(rivals) == 1 else "are"
-        sentences.append(
-            f"{opening}{join_names(subjects)} {verb} {_describe_gain(group)}"
-            f" {_name_baseline(group)}."
-        )
+            opening = subject
+        sentences.append(f"{opening} is {_describe_gain(group)} {_name_baseline(group)}.")
     return sentences
 
 
@@ -90,18 +85,13 @@ def _name_baseline(columns: Sequence[Column]) -> str:
     return found.pop() if len(found) == 1 else _name_best(columns)
 
 
-def _list_common_rivals(columns: Sequence[Column]) -> list[ConfigSummary]:
-    """Return the rivals that are the best one, or close to it, in every column."""
-    common = _list_best_rivals(columns[0])
-    for column in columns[1:]:
-        best_names = {config.name for config in _list_best_rivals(column)}
-        common = [config for config in common if config.name in best_names]
-    return common
-
-
-def _list_best_rivals(column: Column) -> list[ConfigSummary]:
-    result = column.verdict.result
-    return [result.rival, *result.close_rivals] if result.rival else []
+def _describe_lead(columns: Sequence[Column]) -> str:
+    """Return " by a factor of 1.3"; nothing for an unknown or a tiny lead."""
+    results = [column.verdict.result.put_faster_first() for column in columns]
+    factors = [f"{result.speedup or 1:.1f}" for result in results]
+    if "1.0" in factors or any(result.is_bound for result in results):
+        return ""
+    return f" by a factor of {format_range(factors)}"
 
 
 def _describe_gain(columns: Sequence[Column]) -> str:
@@ -140,9 +130,7 @@ def _locate(
 
 def _describe_no_lead(columns: Sequence[Column]) -> str:
     outcomes = {column.verdict.result.outcome for column in columns}
-    if outcomes == {Outcome.TOO_CLOSE} and _are_raced(columns):
-        return f"No rival clearly beats {_name_best(columns)}."
-    if outcomes & {Outcome.TOO_CLOSE, Outcome.TIE}:
+    if Outcome.TOO_CLOSE in outcomes:
         return "No algorithm is clearly the fastest."
     if outcomes == {Outcome.UNOPPOSED} and _are_raced(columns):
         return "No rival has a time."

@@ -48,7 +48,7 @@ def advise(headline: Column, columns: Sequence[Column]) -> str:
         return _advise_on_rate(diverged)
     if spoils_ranking(missed) and headline.trial.target:
         return _advise_on_misses(missed)
-    if not (headline.verdict.behind or len(headline.verdict.leaders) > 1):
+    if headline.verdict.result.rival is None:
         return ""
     return _advise_on_evidence(headline, columns, untuned)
 
@@ -61,7 +61,7 @@ def _advise_on_evidence(
     factors = headline.trial.factors
     if "protocol" in factors and factors.get("problem.workload"):
         is_compared = headline.verdict.result.is_over_all_reduce
-        if is_compared and not headline.verdict.has_confirmation:
+        if is_compared and headline.verdict.result.basis is not Basis.NEW_SEEDS:
             return RACE_ADVICE
         return _advise_on_significance(shown)
     repeats = _advise_on_significance(shown)

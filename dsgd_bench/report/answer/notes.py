@@ -46,12 +46,12 @@ def list_causes(column: Column) -> list[str]:
     verdict = column.verdict
     if verdict.result.basis is Basis.SIMULATED_SEEDS:  # one run may have another order
         return []
-    rival = verdict.lead.over if verdict.lead else None
+    leader, rival = verdict.result.leader, verdict.result.put_faster_first().baseline
     defeats: dict[str, list[tuple[ConfigSummary, str]]] = {}
-    for loser in sorted(
-        verdict.behind, key=lambda x: (x is not rival, -median_seconds(x))
-    ):
-        if verdict.winner and (cause := find_cause(verdict.winner, loser)):
+    slower = [x for x in verdict.behind if x is not rival]
+    slower.sort(key=median_seconds, reverse=True)
+    for loser in filter(None, (rival, *slower)):
+        if leader and (cause := find_cause(leader, loser)):
             template = for_answer(cause, loser).template
             defeats.setdefault(template, []).append((loser, cause.amount))
     clauses = []
@@ -77,17 +77,12 @@ def describe_seeds(columns: Sequence[Column]) -> str:
         is_minor = is_minor or bool(column.trial.factors.get("problem.workload"))
         if isinstance(verdict.estimate, WithheldEstimate) and not is_minor:
             withheld.setdefault(verdict.estimate.reason, []).append(column)
-        if row := verdict.unconfirmed:
+        if (confirmation := verdict.overtaken) and (earlier := confirmation.result):
             sentences.append(
-                f"The new seeds did not confirm the speedup of {row.name}{condition}."
-            )
-        if confirmation := verdict.overtaken:
-            lead = confirmation.lead
-            margin = f"{format_number(lead.speedup)} times as fast as"
-            sentences.append(
-                f"On {len(lead.speedups)} new seeds, {confirmation.leader.name} was"
-                f" {margin if lead.speedup else 'ahead of'} {lead.over.name}"
-                f"{condition}; this is statistically significant."
+                f"On {earlier.seeds} new seeds, {confirmation.leader.name} was"
+                f" {format_number(earlier.speedup)} times as fast as"
+                f" {confirmation.baseline.name}{condition}; this is statistically"
+                " significant."
             )
     for reason, affected in withheld.items():
         condition = name_conditions(affected, columns)
@@ -163,7 +158,8 @@ def _describe_negative_scaling(columns: Sequence[Column]) -> str:
     worst, clause = 1 + TOLERANCE, ""
     trusted = [column for column in columns if not column.verdict.doubts]
     for small, large in combinations(trusted, 2):  # a condition's sizes ascend
-        before, after = small.verdict.seconds, large.verdict.seconds
+        rows = small.verdict.fastest, large.verdict.fastest
+        before, after = (median_seconds(row) if row else None for row in rows)
         if small.condition != large.condition or small.size == large.size:
             continue
         if before and after and after / before > worst:

@@ -37,7 +37,7 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
         choices = {_name_choice(gain.best) for gain in gains}
         name = f", {choices.pop()}," if len(choices) == 1 else ""
         ratio = format_range([f"{gain.speedup:.1f}" for gain in gains])
-        hedge = name_bound(gains[0].best, gains[0].plain) if len(gains) == 1 else ""
+        hedge = _hedge(gains[0]) if len(gains) == 1 else ""
         sentences.append(
             f"The best choice{name} is {hedge or 'about'} {ratio} times as fast as"
             f" {PLAIN_DDP}{names.name_conditions(gaining, columns)}."
@@ -55,11 +55,15 @@ def _name_choice(config: ConfigSummary) -> str:
     return f"the best {names.ALL_REDUCE}" if config.trial.is_all_reduce else config.name
 
 
-def name_bound(faster: ConfigSummary, slower: ConfigSummary) -> str:
+def name_bound(faster_misses: int, slower_misses: int) -> str:
     """Return "at least" or "at most" if only one of two rows has missed the target."""
-    if bool(faster.group.misses) == bool(slower.group.misses):
+    if bool(faster_misses) == bool(slower_misses):
         return ""
-    return "at least" if slower.group.misses else "at most"
+    return "at least" if slower_misses else "at most"
+
+
+def _hedge(gain: PlainGain) -> str:
+    return name_bound(gain.best.group.misses, gain.plain.group.misses)
 
 
 def describe_plain_gain(result: Result) -> str:
@@ -69,7 +73,7 @@ def describe_plain_gain(result: Result) -> str:
         return ""
     ratio = format_ratio(gain.speedup)
     if gain.is_bound:
-        ratio = f"{name_bound(gain.best, gain.plain) or 'about'} {ratio}"
+        ratio = f"{_hedge(gain) or 'about'} {ratio}"
     return (
         f"On {pluralize(gain.seeds, 'seed')}, {_name_choice(gain.best)} was {ratio}"
         f" times as fast as {PLAIN_DDP}."

@@ -3,11 +3,11 @@
 The faster side is always the subject, so that no ratio is below 1.
 """
 
-from math import inf
+from collections.abc import Sequence
+from math import ceil, inf
 from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.confirmation import NEW_SEEDS
 from dsgd_bench.analysis.decision.result import Basis, Outcome, Remedy, Result
 from dsgd_bench.analysis.decision.runners_up import is_told
 from dsgd_bench.analysis.decision.verdict import Verdict
@@ -40,15 +40,10 @@ class Sides(NamedTuple):
 
 def order_sides(result: Result) -> Sides | None:
     """Return the compared rows by speed; None if the result compares nothing."""
-    if result.rival is None or result.baseline is None:
+    lead = result.put_faster_first()
+    if lead.rival is None or lead.baseline is None:
         return None
-    if result.speedup is None:
-        is_rival_slower = result.leader is result.baseline
-    else:
-        is_rival_slower = result.speedup < 1
-    if is_rival_slower:
-        return Sides(result.baseline, result.rival, result.swap_sides())
-    return Sides(result.rival, result.baseline, result)
+    return Sides(lead.rival, lead.baseline, lead)
 
 
 def describe_result(verdict: Verdict) -> str:
@@ -59,16 +54,16 @@ def describe_result(verdict: Verdict) -> str:
 def state_result(verdict: Verdict, *, has_cause: bool = True) -> str:
     """Return the sentence that compares the two sides, or says why none does."""
     result = verdict.result
-    if verdict.winner is None:
+    if verdict.fastest is None:
         return describe_no_winner(verdict)
     if result.outcome is Outcome.UNRELIABLE:
         return f"No result, because {join_names(verdict.doubts)}."
     sides = order_sides(result)
     if sides is None:
-        subject = name_subject(verdict.winner, result)
+        subject = name_subject(verdict.fastest, result)
         return f"{subject} has no other algorithm to compare with."
 
-    opening = _open_comparison(sides)
+    opening = _open_comparison(result, sides)
     name = name_side if opening else name_subject
     text = f"{opening}{name(sides.faster, result)} {_compare(sides)}"
     text += f" {name_side(sides.slower, result)}"
@@ -77,17 +72,23 @@ def state_result(verdict: Verdict, *, has_cause: bool = True) -> str:
     return f"{text}."
 
 
-def _open_comparison(sides: Sides) -> str:
-    """Return the words before the subject: a missing lead, and the evidence."""
-    result = sides.result
-    low, _ = result.interval or (0.0, inf)
-    if result.outcome is Outcome.TIE:
-        judgement = "A tie: "
-    elif result.outcome is not Outcome.TOO_CLOSE:
+def format_most_gain(results: Sequence[Result]) -> str:
+    """Return the most that the rivals could gain by their intervals, as "13 %"."""
+    most = max(result.interval[1] for result in results if result.interval)
+    return f"{ceil(round(100 * (most - 1), 6))} %"
+
+
+def _open_comparison(result: Result, sides: Sides) -> str:
+    """Return the words before the subject: a missing winner, and the evidence."""
+    if result.outcome is Outcome.WIN:
         judgement = ""
-    elif low > 1 and (result.speedup or inf) < 1 + TOLERANCE:
-        # "Too close to call" would contradict an interval that excludes 1.
-        judgement = f"Under {100 * TOLERANCE:g} % apart: "
+    elif result.outcome is Outcome.AHEAD:
+        judgement = "Undecided: "
+    elif result.rival and result.baseline and result.is_over_all_reduce:
+        judgement = (
+            f"Use {name_side(result.baseline, result)}, because {result.rival.name}"
+            f" could gain at most {format_most_gain([result])}: "
+        )
     else:
         judgement = "Too close to call: "
 
@@ -95,7 +96,7 @@ def _open_comparison(sides: Sides) -> str:
     if result.basis in AVERAGED:
         return judgement
     if result.basis is Basis.NEW_SEEDS:
-        evidence = f"on {NEW_SEEDS} new seeds, "
+        evidence = f"on {result.seeds} new seeds, "
     elif runs == 0:
         evidence = "on different seeds, "
     elif runs == 1:
@@ -111,15 +112,11 @@ def _compare(sides: Sides) -> str:
     if result.speedup is None:
         return "was ahead of"
     ratio = format_ratio(result.speedup)
-    if result.is_bound and result.basis is not Basis.RACE:
-        ratio = f"more than {ratio}"
-    elif result.interval:
+    if result.interval:
         low, high = result.interval
         ratio += f" ({format_ratio(low)} to {format_ratio(high)})"
-    if result.is_bound and result.basis is Basis.RACE:
-        ratio = (
-            f"{race_lines.name_bound(sides.faster, sides.slower) or 'about'} {ratio}"
-        )
+    if result.is_bound:
+        ratio = f"{race_lines.name_bound(*result.misses) or 'about'} {ratio}"
     verb = "is" if result.basis in AVERAGED else "was"
     measure = "" if sides.faster.trial.target else " per epoch"
     return f"{verb} {ratio} times as fast{measure} as"
@@ -128,6 +125,8 @@ def _compare(sides: Sides) -> str:
 def summarize_result(result: Result) -> str:
     """Return the result in a few words, for the title of a figure's panel."""
     sides = order_sides(result)
+    if result.outcome is Outcome.TOO_CLOSE and result.is_over_all_reduce:
+        return f"use {ALL_REDUCE}"
     if sides is None or result.leader is None:
         return result.outcome.value
     verb = "wins" if result.winner else "is ahead"
@@ -186,22 +185,16 @@ def explain_result(verdict: Verdict) -> str:
 def list_remarks(verdict: Verdict) -> list[str]:
     """Return the sentences that qualify `state_result`."""
     result = verdict.result
-    if verdict.winner is None and verdict.doubts:
+    if verdict.fastest is None and verdict.doubts:
         return [f"Do not rely on this, because {join_names(verdict.doubts)}."]
-    if verdict.winner is None or result.outcome is Outcome.UNRELIABLE:
+    if verdict.fastest is None or result.outcome is Outcome.UNRELIABLE:
         return []
     remarks = []
-    is_close_in_runs = (
-        result.outcome is Outcome.TOO_CLOSE and result.basis is Basis.RUNS
-    )
-    if is_close_in_runs and verdict.closeness:
-        remarks.append(f"The lead is {verdict.closeness.value}.")
     if result.basis is Basis.RACE:
         remarks.append(race_lines.describe_misses(result))
         remarks.append(race_lines.describe_plain_gain(result))
     remarks.append(_name_close_rivals(result))
     remarks.append(_describe_told(verdict))
-    remarks.append(_explain_unresolved_lead(result))
     remarks.append(_describe_certainty(result))
     return [remark for remark in remarks if remark]
 
@@ -238,21 +231,10 @@ def _describe_told(verdict: Verdict) -> str:
     return f"All-reduce was told the slow {noun}; {otherwise}."
 
 
-def _explain_unresolved_lead(result: Result) -> str:
-    """Return why new seeds decide nothing, although their interval excludes 1."""
-    low, high = result.interval or (0.0, inf)
-    is_open = result.outcome is Outcome.AHEAD and result.basis is Basis.NEW_SEEDS
-    if not is_open or low <= 1 <= high:
-        return ""
-    return "On one seed, the lead was within the resolution of the times."
-
-
 def _describe_certainty(result: Result) -> str:
     """Return whether a lead in runs is significant, or what would decide it."""
     if result.remedy:
         return f"To decide, {REMEDY_WORDS[result.remedy].format(result.repeats)}."
-    if result.outcome is Outcome.AHEAD:
-        return "This is not significant."
     if result.outcome is Outcome.WIN and result.basis not in AVERAGED:
         return "This is significant."
     return ""

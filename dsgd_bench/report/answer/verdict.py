@@ -6,7 +6,7 @@ from math import inf
 from typing import Any
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.confirmation import Confirmation
+from dsgd_bench.analysis.decision.confirmation import Confirmation
 from dsgd_bench.analysis.decision.doubts import Doubt
 from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.decision.result import Basis, Outcome
@@ -67,8 +67,8 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
     example = f" ({places[0]})" if len(affected) > 1 else ""
     scope = "there " if len(affected) < len(largest) else ""
     others = "no other algorithm does"
-    if first.winner:
-        others = f"{first.winner.name} in {format_number(first.seconds)} s"
+    if fastest := first.fastest:
+        others = f"{fastest.name} in {format_number(median_seconds(fastest))} s"
     return (
         f"This workload does not need communication{where}: workers that never"
         " communicate reach the target in"
@@ -80,7 +80,7 @@ def control_warning(verdicts: Sequence[Verdict]) -> str:
 
 def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     """Return the caveats that apply to all rankings of a study, or ``""``."""
-    decided = [v for v in verdicts if v.winner]
+    decided = [v for v in verdicts if v.fastest]
     all_runs = [
         run for v in decided for config in v.configs for run in config.group.runs
     ]
@@ -105,7 +105,7 @@ def describe_short_runs(verdicts: Sequence[Verdict]) -> str:
 
 def _list_races(verdicts: Sequence[Verdict]) -> list[Verdict]:
     """Return the verdicts that rank several algorithms by their time to a target."""
-    decided = [v for v in verdicts if v.winner and v.measure == TO_TARGET]
+    decided = [v for v in verdicts if v.fastest and v.measure == TO_TARGET]
     return [v for v in decided if len(list_contenders(v.configs)) > 1]
 
 
@@ -151,20 +151,19 @@ def _describe_tuning(verdicts: Sequence[Verdict]) -> str:
 def _write_sentence(verdict: Verdict) -> str:
     """Return the answer's result with the times, for a reader without its table."""
     result = verdict.result
-    if verdict.winner is None:
+    if verdict.fastest is None:
         sentences = [no_winner.describe_no_winner(verdict)]
     elif result.outcome is Outcome.UNRELIABLE:  # the doubts follow, with details
-        sentences = ["There is no result.", _describe_times(verdict, verdict.winner)]
+        sentences = ["There is no result.", _describe_times(verdict, verdict.fastest)]
     else:
-        # `recommend` prints this too, and has other options than the remedy names.
         stated = replace(verdict, result=replace(result, remedy=None))
         sentences = [result_lines.describe_result(stated)]
         if result.basis is Basis.SIMULATED_SEEDS:
             sentences.append(
                 f"The samples are those of {result.seeds} simulated seeds."
             )
-        sentences.append(_describe_times(verdict, verdict.winner))
-    if verdict.winner:
+        sentences.append(_describe_times(verdict, verdict.fastest))
+    if verdict.fastest:
         sentences.append(no_winner.describe_unexercised(verdict.configs))
 
     if result.basis is not Basis.SIMULATED_SEEDS:  # an estimate allows for its doubts
@@ -175,10 +174,10 @@ def _write_sentence(verdict: Verdict) -> str:
     return " ".join(filter(None, sentences))
 
 
-def _describe_times(verdict: Verdict, winner: ConfigSummary) -> str:
+def _describe_times(verdict: Verdict, fastest: ConfigSummary) -> str:
     """Return the median times of the compared rows, or of the only row."""
     result, sides = verdict.result, result_lines.order_sides(verdict.result)
-    times = [(winner, median_seconds(winner))]
+    times = [(fastest, median_seconds(fastest))]
     if sides:
         seconds, slower_seconds = median_of_pair(sides.faster, sides.slower)
         times = [(sides.faster, seconds), (sides.slower, slower_seconds)]

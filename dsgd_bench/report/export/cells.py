@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Any
 
-from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.export.metrics import PRINTED
@@ -19,10 +18,7 @@ def describe_cells(columns: Sequence[Column]) -> dict[str, dict[str, Any]]:
         verdict = column.verdict
         standings = {id(row): "behind" for row in verdict.behind}
         standings |= {id(row): "not decided" for row in verdict.close}
-        standings |= {id(row): "tied" for row in verdict.tied}
         standings[id(verdict.winner)] = "winner"
-        if verdict.result.basis is Basis.RACE and verdict.close:
-            standings[id(verdict.winner)] = "not decided"
         best_forms = set(map(id, verdict.rows))
         for config in verdict.configs:
             values = {

@@ -12,7 +12,7 @@ from matplotlib.patches import Rectangle
 
 from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.display_names import name_label
-from dsgd_bench.analysis.winners import WinnerCell, WinnerMap, winner_map
+from dsgd_bench.analysis.decision.winner_map import WinnerCell, WinnerMap, winner_map
 from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.study import StudyReport
@@ -20,9 +20,9 @@ from dsgd_bench.report.tables import winners as winners_table
 from dsgd_bench.report.tables.winners import records
 
 CAPTION = (
-    "the fastest algorithm for each pair of settings, and its speedup vs."
+    "the advised algorithm for each pair of settings, and its speedup vs."
     f" {REFERENCE}; a stronger color means a larger speedup. A question mark means that"
-    f" it is not statistically significant, and > that {REFERENCE} missed the target."
+    f" neither side wins, and > that {REFERENCE} missed the target."
 )
 MAX_LABEL_CHARACTERS = 13
 """Maximum number of characters per line of an algorithm's name in a cell."""
@@ -48,7 +48,7 @@ def plot_winner_map(grid: WinnerMap) -> Figure:
         color = _tint(styles[cell.winner].color, cell) if cell.winner else EMPTY_COLOR
         column, row = x_values.index(x), y_values.index(y)
         lines = wrapping.wrap(
-            name_label(cell.winner or "not reached"), MAX_LABEL_CHARACTERS
+            name_label(cell.winner or "no result"), MAX_LABEL_CHARACTERS
         )
         label = "\n".join(filter(None, (*lines, winners_table.format_gain(cell))))
         corner = column - 0.5, row - 0.5
@@ -99,5 +99,5 @@ FIGURE: FigureKind[StudyReport] = FigureKind(
     CAPTION,
     plot_winner_map,
     records,
-    lambda study: winner_map(study.configs),
+    lambda study: winner_map(study.verdicts),
 )

@@ -116,17 +116,11 @@ def _ranked_rows(study: StudyReport) -> Iterator[RankedRow]:
 def _badge(config: ConfigSummary, verdict: Verdict) -> str:
     if config.is_control:
         return "control"
-    result = verdict.result
-    if result.basis in (Basis.SIMULATED_SEEDS, Basis.RACE):  # a run may disagree
-        if result.winner:
-            return "winner" if config is result.winner else ""
-        return "close" if config is result.rival or config is result.baseline else ""
-    leads = any(config is leader for leader in (verdict.winner, *verdict.tied))
-    if any(config is row for row in verdict.close):
-        return "close"
-    if not leads or verdict.certainty is Certainty.UNOPPOSED:
-        return ""
-    return "tied" if verdict.tied else "fastest"
+    if any(config is row for row in verdict.tied):
+        return "tied"
+    if config is verdict.winner:
+        return "tied" if verdict.tied else "winner"
+    return "close" if any(config is row for row in verdict.close) else ""
 
 
 def _css_class(column: ReportColumn, study: StudyReport) -> str:

@@ -7,6 +7,8 @@ arithmetic on infinities.
 import math
 from collections.abc import Sequence
 
+from dsgd_bench.analysis.stats.paired import PairedComparison
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.analysis.stats.medians import Estimate
 
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -98,17 +100,23 @@ def format_estimate(estimate: Estimate | None) -> str:
     return f"{format_number(estimate.value)} ({low}{DASH}{high})"
 
 
+def format_comparison(comparison: PairedComparison | None) -> str:
+    """Return `format_speedup` of a comparison's ratio and significance."""
+    if comparison is None:
+        return MISSING
+    significant = comparison.significance is not Significance.INCONCLUSIVE
+    return format_speedup(comparison.ratio, significant=significant)
+
+
 def format_speedup(ratio: Estimate | None, *, significant: bool = True) -> str:
     """Format a ratio of times: "1.39 x faster [1.33, 1.45]", or "equal".
 
     If `significant` is false (not significant), "faster" or "slower" gets a question
-    mark.
+    mark. A ratio that is a bound, because the slower side missed the target, gets "≥".
     """
     if ratio is None:
         return MISSING
-    if ratio.value in (0.0, math.inf):
-        return _format_bounded_ratio(ratio, significant=significant)
-    direction = "slower"
+    direction, at_least = "slower", "≥ " if ratio.bound else ""
     if ratio.value < 1.0:
         # Invert the time ratio to get a speedup, which swaps the interval's ends.
         value, low, high = map(_inverse, (ratio.value, ratio.high, ratio.low))
@@ -118,18 +126,8 @@ def format_speedup(ratio: Estimate | None, *, significant: bool = True) -> str:
         return format_estimate(ratio).replace("1.00", "equal", 1)
     value_shown, *bounds = format_estimate(ratio).split(" ", 1)
     return " ".join(
-        [value_shown, TIMES, direction if significant else f"{direction}?", *bounds]
+        [at_least + value_shown, TIMES, direction if significant else f"{direction}?", *bounds]
     )
-
-
-def _format_bounded_ratio(ratio: Estimate, *, significant: bool) -> str:
-    """Format a ratio that is 0 or infinite due to missed targets: "> 1.54 x slower"."""
-    direction = ("slower" if ratio.value else "faster") + ("" if significant else "?")
-    if ratio.bound is not None:
-        factor = ratio.bound if ratio.value else _inverse(ratio.bound)
-        if factor >= 1.0:
-            return f"> {format_number(factor)} {TIMES} {direction}"
-    return direction
 
 
 def _inverse(value: float) -> float:

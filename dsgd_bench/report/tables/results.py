@@ -10,7 +10,7 @@ from dsgd_bench.analysis import legacy_runs
 from dsgd_bench.analysis.aggregation import RunGroup, missed_target
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, Metric, RunMetrics
-from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.analysis.winners import median_of_all_runs
 from dsgd_bench.report.tables.numbers import (
     DASH,
@@ -125,12 +125,7 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
         if repeats := _more_repeats(configs):
             sentences.append(
                 f"faster?, slower?: not statistically significant; about {repeats} more"
-                " repeats would decide (study.repeats, or run --until-significant)."
-            )
-        if any(config.below_resolution for config in configs):
-            sentences.append(
-                "Some differences are below the resolution of the times; more repeats"
-                " would not decide them."
+                " repeats would decide (study.repeats)."
             )
         sentences += [PAIRED_NOTE] * pairing_matters(configs)
     if any(column.name == FREE_AVERAGE_HEADER for column in table.columns):
@@ -164,9 +159,7 @@ def brief_notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[st
         return _interval_notes(table)
     note = "?: not statistically significant"
     if repeats := _more_repeats(configs):
-        note += f"; about {repeats} more repeats would decide (--until-significant)"
-    if any(config.below_resolution for config in configs):
-        note += "; some differences are below the resolution of the times"
+        note += f"; about {repeats} more repeats would decide (study.repeats)"
     return [*_interval_notes(table), f"{note}."]
 
 

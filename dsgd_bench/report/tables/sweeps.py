@@ -6,7 +6,7 @@ from dsgd_bench.analysis.comparison import REFERENCE
 from dsgd_bench.analysis.sweeps import SweepBest, compare_best
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.numbers import format_speedup
+from dsgd_bench.report.tables.numbers import MISSING, format_comparison
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, table_by_condition
 
 TITLE = "Best against best"
@@ -14,8 +14,7 @@ TITLE = "Best against best"
 NOTES = (
     "Each algorithm is shown with its fastest configuration, and compared with the"
     f" fastest one of {REFERENCE}.",
-    "?: not statistically significant after a correction for all configurations that"
-    " could have been selected. The intervals are not corrected.",
+    "?: the interval includes 1. It is widened for all configurations of the rivals.",
 )
 
 
@@ -26,9 +25,9 @@ class _Row(NamedTuple):
 
 def _speedup(row: _Row) -> str:
     best = row.best
-    if best.config.is_reference and best.relative_to_reference is None:
-        return "reference"
-    return format_speedup(best.relative_to_reference, significant=best.significant)
+    if best.comparison is None:
+        return "reference" if best.config.is_reference else MISSING
+    return format_comparison(best.comparison)
 
 
 COLUMNS = (

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.comparison import MAX_SHARING_RATIO, ConfigSummary
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.ties import MAX_SHARING_RATIO
 from dsgd_bench.io.hostlist import locate_hosts
 
 MAX_COST = 1.3
@@ -57,11 +56,11 @@ def _estimate_cost(config: ConfigSummary) -> float:
 
 
 def _may_explain_lead(verdict: Verdict) -> bool:
-    """Apply the rule for ties to the lead that a verdict states."""
-    winner, lead = verdict.winner, verdict.lead
-    if not (winner and lead and lead.speedup):
+    """Return whether shared cores cost the loser enough more to explain a win."""
+    lead = verdict.result.put_faster_first()
+    if not (lead.winner and lead.baseline and lead.speedup):
         return False
-    ratio = _estimate_cost(lead.over) / _estimate_cost(winner)
+    ratio = _estimate_cost(lead.baseline) / _estimate_cost(lead.winner)
     return ratio > MAX_SHARING_RATIO and lead.speedup <= ratio
 
 
