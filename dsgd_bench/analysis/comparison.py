@@ -33,8 +33,16 @@ from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.standard.hours.prediction import has_hours
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import CensoredTime, PairedComparison, compare_pairs
-from dsgd_bench.analysis.stats.speedup_interval import SHIPPED_ALLOWANCE, TUNING_ALLOWANCE, Significance
+from dsgd_bench.analysis.stats.paired import (
+    CensoredTime,
+    PairedComparison,
+    compare_pairs,
+)
+from dsgd_bench.analysis.stats.speedup_interval import (
+    SHIPPED_ALLOWANCE,
+    TUNING_ALLOWANCE,
+    Significance,
+)
 from dsgd_bench.analysis.unlike_jobs import find_slower_jobs
 from dsgd_bench.spec.own_batch import list_replaced_keys
 

@@ -66,7 +66,10 @@ def rank_settings(configs: Sequence[ConfigSummary]) -> list[EnvRanking]:
             continue
         best, *rivals = sort_by_time(members)
         if rivals and not best.is_control and median_seconds(best) < inf:
-            compared = [(x, compare_groups(x.group, best.group, len(rivals), NO_ALLOWANCE)) for x in rivals]
+            compared = [
+                (x, compare_groups(x.group, best.group, len(rivals), NO_ALLOWANCE))
+                for x in rivals
+            ]
             parts = [labels.format_settings(trial.factors, case_keys)]
             parts += [f"slowdown {trial.slowdown}"] * slowdowns_vary
             keys = labels.varying_keys([m.group.first.trial.factors for m in members])

@@ -103,7 +103,7 @@ def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChang
             before, after = before.at_first_crossing(), after.at_first_crossing()
         to_target = _has_time_to_target(before, after)
         time = censored_time_to_target if to_target else seconds_per_epoch
-        paired = compare_pairs(pair_by_repeat(after.runs, before.runs, time), comparisons=len(pairs))
+        paired = compare_pairs(pair_by_repeat(after.runs, before.runs, time))
         changes.append(TimeChange(before, after, to_target, paired and paired.ratio))
     return changes
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS
 from dsgd_bench.batch.slurm import gpus
 from dsgd_bench.cli.console import format_duration
 from dsgd_bench.cli.job_costs import format_hours

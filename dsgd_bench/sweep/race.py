@@ -19,7 +19,11 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS, PRECISION, estimate_speedup
+from dsgd_bench.analysis.stats.speedup_interval import (
+    MIN_SEEDS,
+    PRECISION,
+    estimate_speedup,
+)
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.spec.cell import MISS_FACTOR

@@ -142,15 +142,16 @@ def describe_accuracy(seeds: Sequence[Sequence[RunMetrics]]) -> str:
     estimates = list(estimate_all(seeds))
     accurate = covered = 0
     for estimate in estimates:
-        truth = speedups[require(estimate.rival).trial.label]
-        low, high = require(estimate.interval)
+        if not (estimate.rival and estimate.interval):
+            continue
+        truth, (low, high) = speedups[estimate.rival.trial.label], estimate.interval
         accurate += abs(log(require(estimate.speedup) / truth)) <= log(TOLERANCE)
         covered += low <= truth <= high
     equal = [
         [scale_times(run, speedups.get(run.trial.label, 1.0)) for run in runs]
         for runs in seeds
     ]
-    false_claims = sum(estimate.is_significant for estimate in estimate_all(equal))
+    false_claims = sum(estimate.rival_wins for estimate in estimate_all(equal))
     return (
         f"long-run speedup {max(speedups.values()):.2f}; of {len(seeds)} runs,"
         f" {len(estimates)} have an estimate, {accurate} within {TOLERANCE} and"

@@ -120,9 +120,7 @@ def list_size_scans(columns: Sequence[Column]) -> list[list[Column]]:
         conditions.setdefault(column.condition, []).append(column)
     scans = []
     for sizes in conditions.values():
-        has_lead = any(
-            x.verdict.result.rival_leads for x in sizes
-        )
+        has_lead = any(x.verdict.result.rival_leads for x in sizes)
         if len(sizes) > 1 and (has_lead or len(conditions) == 1):
             scans.append(sizes)
     return scans

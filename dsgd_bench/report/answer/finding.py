@@ -27,12 +27,7 @@ def describe_finding(columns: Sequence[Column]) -> str:
 
     sentences = _describe_rival_wins(rival_wins, columns)
     limit = 1 if sentences else MAX_PLACES  # both sentences fit into two lines
-    for subject, own in _group_by_leader(other_wins).items():
-        place = _locate(own, columns, limit)
-        if _are_raced(own):  # else it would seem to contradict the gain over plain DDP
-            sentences.append(f"No rival beats {_name_best(own)}{place}.")
-        else:
-            sentences.append(f"{subject} is fastest{place}.")
+    sentences += _describe_other_wins(other_wins, columns, limit)
     has_wins = bool(sentences)
     if close and not has_wins:
         gain = result_lines.format_most_gain([x.verdict.result for x in close])
@@ -63,7 +58,22 @@ def _describe_rival_wins(won: Sequence[Column], columns: Sequence[Column]) -> li
             opening = f"{names.capitalize(place)}, {rival.name}"
         else:
             opening = subject
-        sentences.append(f"{opening} is {_describe_gain(group)} {_name_baseline(group)}.")
+        sentences.append(
+            f"{opening} is {_describe_gain(group)} {_name_baseline(group)}."
+        )
+    return sentences
+
+
+def _describe_other_wins(
+    won: Sequence[Column], columns: Sequence[Column], limit: int
+) -> list[str]:
+    sentences = []
+    for subject, own in _group_by_leader(won).items():
+        place = _locate(own, columns, limit)
+        if _are_raced(own):  # else it would seem to contradict the gain over plain DDP
+            sentences.append(f"No rival beats {_name_best(own)}{place}.")
+        else:
+            sentences.append(f"{subject} is fastest{place}.")
     return sentences
 
 

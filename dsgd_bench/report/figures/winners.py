@@ -11,8 +11,8 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
 
 from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.decision.winner_map import WinnerCell, WinnerMap, winner_map
+from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.report.figures import style, wrapping
 from dsgd_bench.report.figures.drawing import FigureKind
 from dsgd_bench.report.study import StudyReport

@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Basis
-from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
+from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables import table as tables_table

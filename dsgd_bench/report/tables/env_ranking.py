@@ -7,7 +7,11 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.env_ranking import EnvRanking, rank_settings
 from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.numbers import format_comparison, format_estimate, format_number
+from dsgd_bench.report.tables.numbers import (
+    format_comparison,
+    format_estimate,
+    format_number,
+)
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, table_by_condition
 
 TITLE = "Environment settings"
@@ -47,7 +51,9 @@ def build_table(configs: Sequence[ConfigSummary]) -> ReportTable | None:
     for ranking in rank_settings(configs):
         cells = [(config, format_comparison(x)) for config, x in ranking.others]
         for config, cell in (ranking.best, "fastest"), *cells:
-            rows.append(_RankingRow(ranking.condition, ranking.setting(config), config, cell))
+            rows.append(
+                _RankingRow(ranking.condition, ranking.setting(config), config, cell)
+            )
     return table_by_condition(COLUMNS, rows) if rows else None
 
 
@@ -64,7 +70,8 @@ def _describe(ranking: EnvRanking) -> str:
         if not (comparison and comparison.significance is Significance.SLOWER):
             return (
                 f"No setting is significantly fastest for {subject}: {best} has the"
-                f" lowest median time, but is not shown to beat {ranking.setting(config)}."
+                " lowest median time, but is not shown to beat"
+                f" {ranking.setting(config)}."
             )
         speedups.append((comparison.ratio.value, ranking.setting(config)))
     speedup, second = min(speedups)

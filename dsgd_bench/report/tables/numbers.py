@@ -7,9 +7,9 @@ arithmetic on infinities.
 import math
 from collections.abc import Sequence
 
+from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import PairedComparison
 from dsgd_bench.analysis.stats.speedup_interval import Significance
-from dsgd_bench.analysis.stats.medians import Estimate
 
 TIMES = "\N{MULTIPLICATION SIGN}"
 DASH = "\N{EN DASH}"
@@ -126,7 +126,12 @@ def format_speedup(ratio: Estimate | None, *, significant: bool = True) -> str:
         return format_estimate(ratio).replace("1.00", "equal", 1)
     value_shown, *bounds = format_estimate(ratio).split(" ", 1)
     return " ".join(
-        [at_least + value_shown, TIMES, direction if significant else f"{direction}?", *bounds]
+        [
+            at_least + value_shown,
+            TIMES,
+            direction if significant else f"{direction}?",
+            *bounds,
+        ]
     )
 
 

@@ -52,7 +52,7 @@ def read_verdict():
 
 
 def check_confirmed(verdict):
-    assert (verdict.winner.algorithm, verdict.lead.significant) == ("adpsgd", True)
+    assert (verdict.winner.algorithm, verdict.result.basis) == ("adpsgd", "new seeds")
     assert [x.stored.seeds for x in verdict.confirmations] == [[1, 2, 3, 4, 5, 6]]
 
 

@@ -22,7 +22,7 @@ def test_the_default_sweep_has_its_estimates_and_withholds_none(
 
     folder = dsgd_bench.folder / "results/sweep"
     verdicts = read_verdicts(folder)
-    assert all(verdict["winner"] and not verdict["doubts"] for verdict in verdicts)
+    assert all(verdict["fastest"] and not verdict["doubts"] for verdict in verdicts)
     assert not [x["estimate_withheld"] for x in verdicts if x["estimate_withheld"]]
     estimates = [verdict for verdict in verdicts if verdict["estimated_speedup"]]
     assert {verdict["estimate_seeds"] for verdict in estimates} == {SEEDS}

@@ -6,7 +6,7 @@ from math import exp
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.confirmation import NEW_SEEDS
+from dsgd_bench.analysis.decision.confirmation import NEW_SEEDS
 from dsgd_bench.analysis.metrics.run_record import (
     SPANS,
     QualityMetrics,

@@ -13,7 +13,7 @@ from dsgd_bench.analysis.metrics.run_record import (
 from dsgd_bench.analysis.regressions import compare_groups, group_by_config
 from tests.support.runs import synthetic
 
-STUDIES = 2000
+STUDIES = 500
 
 cached_trial = cache(synthetic.make_trial)
 

@@ -9,15 +9,14 @@ import pytest
 from dsgd_bench.analysis import winners
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs, keeps_step
-from dsgd_bench.analysis.leader import measure_lead
-from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
 from dsgd_bench.spec.trial import OptimizerSpec
 from tests.support.runs import synthetic, tuned_runs
 from tests.support.runs.run_metrics import OVERHEAD_SECONDS, metrics_of
 from tests.support.runs.synthetic import COMPUTE_SECONDS
-from tests.support.runs.timed_runs import compare_runs, summarize_runs, timed_runs
+from tests.support.runs.timed_runs import summarize_runs, timed_runs
 
 
 @pytest.mark.usefixtures("few_figures")
@@ -28,88 +27,30 @@ def test_osgp_counts_as_lockstep():
     assert keeps_step("nothing known") is None
 
 
-@pytest.mark.parametrize("gaps", [(0.2, 0.0), (0.0, 0.2), (0.1, 0.1)])
-@pytest.mark.parametrize("seconds", [0.9, 1.1])
-def test_difference_within_the_resolution_is_never_significant(seconds, gaps):
-    reference = timed_runs("allreduce", [1.0] * 30, gap=gaps[0])
-    lines = summarize_runs(reference, timed_runs("adpsgd", [seconds] * 30, gap=gaps[1]))
-    assert (lines[1].significance, lines[1].more_repeats) == (
-        Significance.INCONCLUSIVE,
-        None,
-    )
-    assert lines[1].below_resolution
-    lead = measure_lead(*winners.sort_by_time(lines), candidates=2)
-    assert (lead.significant, lead.below_resolution) == (False, True)
-    assert not winners.leads_every_repeat(*winners.sort_by_time(lines))
-    (change,) = compare_runs(
-        reference, timed_runs("allreduce", [seconds] * 30, gap=gaps[1])
-    )
-    assert (change.significance, change.is_regression) == (
-        Significance.INCONCLUSIVE,
-        False,
-    )
-
-
-def test_difference_beyond_the_resolution_is_significant():
-    reference = timed_runs("allreduce", [1.0] * 6, gap=0.1)
-    lines = summarize_runs(reference, timed_runs("adpsgd", [0.85] * 6, gap=0.1))
-    assert (lines[1].significance, lines[1].below_resolution) == (
-        Significance.FASTER,
-        False,
-    )
-    assert winners.leads_every_repeat(lines[1], lines[0])
-    assert compare_runs(reference, timed_runs("allreduce", [1.15] * 6, gap=0.1))[
-        0
-    ].is_regression
-
-
-def test_missed_targets_do_not_lower_medians_or_ratios():
+def test_missed_targets_do_not_lower_medians():
     times = [1.6, 1.8, 1.9, 2.0, 2.0, 2.1, 2.2, 9.0, 9.0]
     _, line = summarize_runs(
         timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times, end=3.0)
     )
-    _, whole = summarize_runs(
-        timed_runs("allreduce", [1.0] * 9), timed_runs("adpsgd", times)
-    )
     assert line.group.time_to_target.value == winners.median_seconds(line) == 2.0
     assert line.group.median_to_target(lambda run: run.target.epochs) == 2.0
-    assert line.relative_to_reference.value == whole.relative_to_reference.value
-
-
-@pytest.mark.parametrize(
-    "times", [[1.0, 2.0, 9.0], [1.1, 1.5, 1.9, 2.0, 9.0, 9.0, 9.0]]
-)
-def test_ratio_is_finite_while_fewer_than_half_miss(times):
-    reference = timed_runs("allreduce", [1.0] * len(times))
-    _, line = summarize_runs(reference, timed_runs("adpsgd", times, end=3.0))
-    assert line.relative_to_reference.value == pytest.approx(2.0)
-    assert line.relative_to_reference.high == inf
 
 
 def test_mostly_missed_targets_give_bounds():
     slow = timed_runs("adpsgd", [1.5, 1.6, 4.0, 4.0, 4.0, 4.0, 4.0], end=3.0)
-    reference, line = summarize_runs(timed_runs("allreduce", [1.0] * 7), slow)
+    _, line = summarize_runs(timed_runs("allreduce", [1.0] * 7), slow)
     assert line.group.time_to_target.value == winners.median_seconds(line) == inf
     assert format_estimate(line.group.time_to_target) == "> 3.00"
-    assert format_speedup(line.relative_to_reference) == f"> 3.00 {TIMES} slower"
+    # The geometric mean of 1.5, 1.6 and five times 1.2 * 3.
+    assert format_speedup(line.relative_to_reference).startswith(f"≥ 2.83 {TIMES} slow")
     assert line.significance is Significance.SLOWER
-    lead = measure_lead(reference, line, candidates=2)
-    assert (
-        format_speedup(lead.ratio, significant=lead.significant)
-        == f"> 3.00 {TIMES} faster"
-    )
 
 
-def test_divergence_is_slower_and_a_crash_is_missing_data():
+def test_divergence_has_no_time_and_a_crash_is_missing_data():
     reference, times = timed_runs("allreduce", [1.0] * 7), [0.05] + [9.0] * 6
     _, line = summarize_runs(
         reference, timed_runs("adpsgd", times[::-1], end=0.1, status="diverged")
     )
-    assert (line.significance, line.relative_to_reference.value) == (
-        Significance.SLOWER,
-        inf,
-    )
-    assert format_speedup(line.relative_to_reference) == "slower"
     assert format_estimate(line.group.time_to_target) == "inf [0.0500, inf]"
     _, line = summarize_runs(
         reference, timed_runs("adpsgd", times, end=0.1, status="crashed")
@@ -231,18 +172,3 @@ def test_two_searches_for_one_algorithm_show_their_settings():
     labels = [config.algorithm for config in configs]
     assert labels == ["allreduce, lr 0.2", "allreduce, lr 0.4", "adpsgd"]
     assert configs[2].reference is configs[1].group
-
-
-@pytest.mark.parametrize("tuned", [False, True])
-def test_no_repeats_are_requested_within_the_precision_of_the_search(tuned):
-    noise = [1.04, 0.98, 1.03, 0.99, 1.02, 1.05, 0.97, 1.01]
-    runs = [
-        replace(run, target=replace(run.target, seconds=run.target.seconds * factor))
-        for run, factor in zip(
-            tuned_runs.runs("adpsgd", 1.0, lr=0.4, tuned=tuned), noise, strict=True
-        )
-    ]
-    reference = tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned)
-    _, config = summarize_runs(reference, runs)
-    assert config.significance is Significance.INCONCLUSIVE
-    assert (config.more_repeats is None) == tuned

@@ -10,14 +10,7 @@ def test_compares_the_best_configuration_of_each_algorithm():
     first, second = compare_best(swept_study().configs)
     assert first.config.algorithm == "allreduce, lr 0.4"
     assert (second.config.algorithm, second.candidates) == ("adpsgd, lr 0.1", 2)
-    assert second.relative_to_reference.value == pytest.approx(2.0)
-
-
-@pytest.mark.parametrize(("rates", "significant"), [(2, True), (20, False)])
-def test_significance_is_corrected_for_the_size_of_the_sweep(rates, significant):
-    sweep = [runs("adpsgd", 1.0 + i, lr=1.0 + i, tuned=False) for i in range(rates)]
-    study = study_of(runs("allreduce", 2.0, lr=1.0, tuned=False), *sweep)
-    assert compare_best(study.configs)[0].significant == significant
+    assert second.comparison.ratio.value == pytest.approx(2.0)
 
 
 def test_tuned_studies_and_different_graphs_are_not_sweeps():

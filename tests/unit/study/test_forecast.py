@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS
 from dsgd_bench.cli import dispatch, sweep_costs
 from dsgd_bench.cli.study_input import short_budget_warnings
 from dsgd_bench.config import networks, read_study
@@ -16,7 +17,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import batch_costs, driver, durations, forecast, places, plan
 from dsgd_bench.study.forecast import announce_duration, forecast_batches
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.sweep.race import MAX_TRAININGS, MIN_SEEDS
+from dsgd_bench.sweep.race import MAX_TRAININGS
 from dsgd_bench.sweep.stages import Purpose, Run
 
 DIGITS = "study.ranks=2", "axes.algorithms=['adpsgd']", "axes.slowdowns=['none']"

@@ -1,7 +1,6 @@
-"""Adding repeats until differences are significant, and the resulting error rates."""
+"""Adding repeats until the intervals are narrow, and the resulting error rates."""
 
 from functools import cache
-from math import ceil
 
 import numpy as np
 import pytest
@@ -10,13 +9,12 @@ from msgspec import structs
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.decision.verdict import Certainty
-from dsgd_bench.analysis.stats.paired import Significance
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.sweep import plan
 from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.sweep.repeats import (
-    UNCAPPED_REPEATS,
     additional_trials,
 )
 from dsgd_bench.sweep.stages import Run, drive
@@ -28,11 +26,6 @@ from tests.support.runs.timed_runs import (
     summarize_runs,
     timed_run,
 )
-
-
-def on_grid(seconds, gap):
-    """Return the first evaluation point at the target, as old traces record it."""
-    return ceil(seconds / gap) * gap if gap else seconds
 
 
 @pytest.fixture
@@ -58,56 +51,53 @@ def run_sequentially(monkeypatch):
     return loop
 
 
-def claims_a_difference(lines):
-    """Return whether the table or the verdict claims any difference."""
-    (verdict,) = decide(lines)
-    significant = any(
-        line.significance in (Significance.FASTER, Significance.SLOWER)
-        for line in lines
-    )
-    return significant or verdict.certainty is Certainty.SIGNIFICANT
+def draw_times(rng, speedup, deviation):
+    """Return a source of runs, given the deviation of the log ratio of two rows."""
 
+    def measure(kind, repeat):
+        seconds = float(np.exp(rng.normal(0.0, deviation / 2**0.5)))
+        return timed_run(
+            kind, repeat, seconds / (1 if kind == "allreduce" else speedup)
+        )
 
-GRIDS = {
-    "exact times": {"allreduce": 0.0, "adpsgd": 0.0},
-    "unequal grids": {"allreduce": 0.16, "adpsgd": 0.01},
-}
+    return measure
 
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("scenario", GRIDS)
-def test_equal_algorithms_rarely_have_a_winner(
-    scenario, run_sequentially, record_property
-):
-    rng, gaps = np.random.default_rng(36), GRIDS[scenario]
-
-    def measure(kind, repeat):
-        seconds = float(np.exp(rng.normal(0.0, 0.1)))
-        return timed_run(kind, repeat, on_grid(seconds, gaps[kind]), gaps[kind])
-
-    wrong = sum(
-        claims_a_difference(run_sequentially(gaps, measure)) for _ in range(STUDIES)
-    )
-    record_property("false_winners", wrong / STUDIES)
-    assert wrong / STUDIES <= 0.055
+@pytest.mark.parametrize(("most", "limit"), [(0, 0.06), (30, 0.08)])
+@pytest.mark.parametrize("rivals", [["sgp"], ["sgp", "adpsgd", "dasgd", "dpsgd"]])
+def test_an_equal_rival_rarely_wins(rivals, most, limit, run_sequentially):
+    measure = draw_times(np.random.default_rng(36), 1.0, 0.4)
+    wins = 0
+    for _ in range(STUDIES):
+        (verdict,) = decide(
+            run_sequentially(["allreduce", *rivals], measure, most=most)
+        )
+        wins += verdict.result.rival_wins
+    assert wins / STUDIES <= limit
 
 
 @pytest.mark.slow
-def test_added_repeats_detect_a_real_difference(run_sequentially, record_property):
-    rng = np.random.default_rng(1)
-
-    def measure(kind, repeat):
-        mean = np.log(0.87) if kind == "adpsgd" else 0.0  # 1 sigma of the log ratio
-        return timed_run(kind, repeat, float(np.exp(rng.normal(mean, 0.1))))
-
-    kinds = ("allreduce", "adpsgd")
-    result = sum(
-        run_sequentially(kinds, measure)[1].significance is Significance.FASTER
-        for _ in range(200)
+def test_a_speedup_of_1_4_wins_on_six_seeds(run_sequentially):
+    measure = draw_times(np.random.default_rng(1), 1.4, 0.15)
+    studies = (
+        run_sequentially(["allreduce", "sgp"], measure, most=0) for _ in range(200)
     )
-    record_property("power", result / 200)
-    assert result / 200 > 0.9
+    assert sum(decide(lines)[0].result.rival_wins for lines in studies) >= 180
+
+
+@pytest.mark.parametrize(("noise", "repeats"), [(0.0, 4), (0.2, 9), (0.9, 30)])
+@pytest.mark.parametrize("speedup", [1.0, 9.0])
+def test_the_repeats_depend_on_the_width_alone(
+    speedup, noise, repeats, run_sequentially
+):
+    def measure(kind, repeat):
+        seconds = speedup * np.exp(noise * (repeat % 2 - 0.5) * 1.8)
+        return timed_run(kind, repeat, float(seconds) if kind == "allreduce" else 1.0)
+
+    lines = run_sequentially(("allreduce", "sgp"), measure, repeats=1)
+    assert [len(line.group.runs) for line in lines] == [repeats] * 2
 
 
 def test_repeats_in_which_both_missed_do_not_end_the_loop(run_sequentially):
@@ -116,7 +106,7 @@ def test_repeats_in_which_both_missed_do_not_end_the_loop(run_sequentially):
         return timed_run(kind, repeat, seconds, end=3.0)
 
     _, line = run_sequentially(("allreduce", "adpsgd"), measure)
-    assert (line.significance, len(line.group.runs)) == (Significance.FASTER, 10)
+    assert line.significance is Significance.FASTER
 
 
 def test_no_repeats_are_added_for_the_control(run_sequentially):
@@ -126,7 +116,7 @@ def test_no_repeats_are_added_for_the_control(run_sequentially):
     lines = run_sequentially(("allreduce", "independent"), measure, repeats=2)
     assert [len(line.group.runs) for line in lines] == [2, 2]
     (verdict,) = decide(lines)
-    assert (verdict.winner.algorithm, verdict.lead) == ("allreduce", None)
+    assert verdict.certainty is Certainty.UNOPPOSED
 
 
 SEED = 5
@@ -154,27 +144,18 @@ def summaries_of(requested, spread):
     )
 
 
-def test_inconclusive_configuration_and_its_reference_get_repeats():
+def test_imprecise_configuration_and_its_reference_get_repeats():
     requested = trials("allreduce", "adpsgd")
     added = list(
         additional_trials(requested, summaries_of(requested, 0.1), max_repeats=30)
     )
     for kind in ("allreduce", "adpsgd"):
         repeats = [each.repeat for each in added if each.algorithm.kind == kind]
-        assert repeats == [1, 2, 3, 4, 5]  # significance needs at least six runs
+        assert repeats == [1, 2, 3]
     assert all(trial.seed == SEED + trial.repeat for trial in added)
 
 
-def test_round_at_most_doubles_the_repeats():
-    requested = trials("allreduce", "adpsgd", repeats=12)
-    table = summaries_of(requested, 0.5)
-    assert max(line.more_repeats or 0 for line in table) > 12
-    assert len(list(additional_trials(requested, table, max_repeats=100))) == 2 * 12
-    assert len(list(additional_trials(requested, table, max_repeats=15))) == 2 * 3
-    assert list(additional_trials(requested, table, max_repeats=UNCAPPED_REPEATS)) == []
-
-
-def test_significant_or_unrequested_configurations_get_no_repeats():
+def test_precise_or_unrequested_configurations_get_no_repeats():
     requested = trials("allreduce", "adpsgd", repeats=6)
     assert (
         list(additional_trials(requested, summaries_of(requested, 0.0), max_repeats=30))
@@ -191,9 +172,9 @@ def test_significant_or_unrequested_configurations_get_no_repeats():
     )
 
 
-@pytest.mark.parametrize(("spread", "count"), [(0.0, 6), (0.9, 13)])
+@pytest.mark.parametrize(("spread", "count"), [(0.0, 4), (0.9, 13)])
 @pytest.mark.slow
-def test_repeats_stop_at_significance_or_the_limit(spread, count):
+def test_repeats_stop_at_a_narrow_interval_or_the_limit(spread, count):
     notes = []
 
     @cache
@@ -209,7 +190,7 @@ def test_repeats_stop_at_significance_or_the_limit(spread, count):
     experiment = Experiment(trials("allreduce", "adpsgd"), max_repeats=13)
     answer = drive(plan.sweep(experiment), obtain)
     assert len(set(map(trial_id, answer))) == len(answer) == 2 * count
-    assert notes[0] == "inconclusive so far: adpsgd; adding 10 trials"
+    assert notes[0] == "wide intervals so far: adpsgd, allreduce; adding 6 trials"
 
 
 def test_only_the_option_adds_repeats():

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dsgd_bench.analysis.comparison import REFERENCE
-from dsgd_bench.analysis.winners import Coordinates, WinnerCell, WinnerMap
+from dsgd_bench.analysis.decision.winner_map import Coordinates, WinnerCell, WinnerMap
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.recommender import condition_studies, conditions
 from dsgd_bench.tools.recommender.conditions import Conditions

@@ -17,6 +17,12 @@ from tests.support.runs.report_verdicts import make_runs, single_verdict
 MPI_ERROR = hypot(0.025, 0.025)
 """Standard error of the ratio of two throughputs on MPI, each known to 2.5 %."""
 
+
+def find_factor(error, quantile=2.039513):
+    """Return the factor of an interval; the default is Student's for 32 seeds."""
+    return exp(hypot(quantile * error, log(1.1)))
+
+
 both_directions = pytest.mark.parametrize(
     ("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")]
 )
@@ -54,17 +60,16 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
         simulated_row("allreduce", 0.4, 3, fabric=fabric),
     )
     speedup = gain / cost
-    margin = exp(2 * hypot(noise / sqrt(31), MPI_ERROR if fabric == "mpi" else 0))
+    margin = find_factor(hypot(noise / sqrt(31), MPI_ERROR if fabric == "mpi" else 0))
     record = verdict.record()
     result = record["result"]
-    assert result["outcome"] == ("win" if winner else "too close to call")
-    assert (result["winner"], result["leader"]) == (winner, winner)
+    assert result["winner"] == record["winner"] == winner
     assert (result["rival"], result["baseline"]) == ("sgp", "allreduce")
     assert (result["basis"], result["seeds"]) == ("simulated seeds", 32)
     assert result["speedup"] == pytest.approx(speedup)
     assert result["interval"] == pytest.approx((speedup / margin, speedup * margin))
     assert verdict.result.factors == pytest.approx((gain, cost))
-    assert verdict.result.rival_leads == (winner == "sgp")
+    assert verdict.result.rival_wins == (winner == "sgp")
     assert record["estimated_throughput_ratio"] == pytest.approx(gain)
     assert record["estimated_sample_ratio"] == pytest.approx(cost)
     assert record["estimated_leader"] == "sgp"
@@ -74,38 +79,11 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
 @both_directions
 @pytest.mark.parametrize(("lead", "wins"), [(1.099, False), (1.101, True)])
 def test_a_win_needs_a_lead_of_a_tenth(fast, slow, lead, wins):
-    winner = find_winner(simulated_row(fast, lead), simulated_row(slow))
-    assert winner == (fast if wins else None)
-
-
-@both_directions
-@pytest.mark.parametrize(("errors", "wins"), [(1.99, False), (2.01, True)])
-def test_a_win_needs_two_standard_errors(fast, slow, errors, wins):
-    lead = exp(errors * hypot(0.06, 0.08, MPI_ERROR))
     winner = find_winner(
-        simulated_row(fast, lead, throughput_error=0.06),
-        simulated_row(slow, throughput_error=0.08),
+        simulated_row(fast, lead, fabric="virtual"),
+        simulated_row(slow, fabric="virtual"),
     )
     assert winner == (fast if wins else None)
-
-
-@pytest.mark.parametrize(
-    ("kinds", "slow"),
-    [
-        (("sgp", "adpsgd", "dasgd"), "allreduce"),
-        (("allreduce", "allreduce-bucketed", "allreduce-balanced"), "sgp"),
-    ],
-)
-@pytest.mark.parametrize(("errors", "wins"), [(2.12, False), (2.14, True)])
-def test_the_best_of_three_is_tested_at_a_third_of_the_level(kinds, slow, errors, wins):
-    """The normal quantile of 1 - 0.05 / 3 is 2.128."""
-    best, *others = kinds
-    winner = find_winner(
-        simulated_row(best, exp(errors * hypot(0.1, MPI_ERROR)), throughput_error=0.1),
-        simulated_row(slow),
-        *(simulated_row(kind, 0.1) for kind in others),
-    )
-    assert winner == (best if wins else None)
 
 
 def test_few_seeds_widen_the_interval_and_only_shared_seeds_count():
@@ -114,9 +92,8 @@ def test_few_seeds_widen_the_interval_and_only_shared_seeds_count():
         simulated_row("sgp", 2, noise=0.1, seeds=6, fabric="virtual"),
         simulated_row("allreduce", fabric="virtual"),
     ).result
-    error = (1 + 2 / 5 - 2 / 31) * 0.1 / sqrt(5)
     assert result.seeds == 6
-    assert result.interval[1] == pytest.approx(2 * exp(2 * error))
+    assert result.interval[1] == pytest.approx(2 * find_factor(0.1 / sqrt(5), 2.570582))
 
 
 def test_five_seeds_give_no_estimate_until_more_are_simulated():
@@ -128,8 +105,8 @@ def test_five_seeds_give_no_estimate_until_more_are_simulated():
 def test_the_seeds_overrule_a_lucky_run():
     lucky = add_seeds(measured_row("sgp", 1.0, 0.8), 1.25, noise=0.3)
     record = single_verdict(lucky, simulated_row("allreduce")).record()
-    assert (record["winner"], record["speedup"]) == ("sgp", pytest.approx(1.25))
-    assert record["result"]["winner"] == "allreduce"
+    assert (record["fastest"], record["speedup"]) == ("sgp", pytest.approx(1.25))
+    assert record["winner"] == record["result"]["winner"] == "allreduce"
     assert record["result"]["speedup"] == pytest.approx(0.8)
 
 
@@ -224,39 +201,20 @@ def test_only_a_sweep_is_simulated():
 @both_directions
 def test_a_disturbed_loser_widens_the_interval_toward_a_tie(fast, slow):
     rows = simulated_row(fast, 2), disturb(simulated_row(slow), 0.2)
-    margin = exp(2 * MPI_ERROR)
+    margin = find_factor(MPI_ERROR)
     low, high = 2 * 0.8 / margin, 2 * margin
     expected = (low, high) if fast == "sgp" else (1 / high, 1 / low)
     assert single_verdict(*rows).result.interval == pytest.approx(expected)
 
 
 @both_directions
-@pytest.mark.parametrize(
-    ("quiet_lead", "error", "wins"),
-    [(1.099, 0.0, False), (1.101, 0.0, True), (1.22, 0.1, False), (1.24, 0.1, True)],
-)
-def test_a_win_must_also_hold_on_a_quiet_machine(fast, slow, quiet_lead, error, wins):
-    assert log(1.22) < 2 * hypot(0.1, MPI_ERROR) < log(1.24)
-    winner = find_winner(
-        simulated_row(fast, quiet_lead / 0.8, throughput_error=error),
-        disturb(simulated_row(slow), 0.2),
-    )
-    assert winner == (fast if wins else None)
-
-
-@both_directions
-@pytest.mark.parametrize(("lead", "wins"), [(1.29, False), (1.31, True)])
+@pytest.mark.parametrize(("lead", "wins"), [(1.29, False), (1.33, True)])
 def test_a_win_must_exceed_the_cost_of_shared_cores(fast, slow, lead, wins):
     winner = find_winner(
         change(simulated_row(fast, lead), "times", sharing_cost=1.1),
         change(simulated_row(slow), "times", sharing_cost=1.1 * 1.3),
     )
     assert winner == (fast if wins else None)
-
-
-def test_the_most_disturbed_loser_could_be_a_slower_form():
-    slower = disturb(simulated_row("allreduce-bucketed", 0.9), 0.5)
-    assert is_withheld(simulated_row("sgp", 1.5), simulated_row("allreduce"), slower)
 
 
 def test_the_simulated_rows_are_near_the_best_form_of_all_reduce():
@@ -280,3 +238,10 @@ def test_the_untold_speedup_is_that_of_the_seeds():
 def test_a_miss_counts_the_epochs_of_its_whole_run():
     (missed,) = change(make_runs("sgp", None), "times", per_epoch=2.0)  # for 50 s
     assert _count_epochs(missed) == 25
+
+
+def test_the_most_disturbed_loser_could_be_a_slower_form():
+    slower = disturb(simulated_row("allreduce-bucketed", 0.9), 0.5)
+    assert not find_winner(
+        simulated_row("sgp", 1.5), simulated_row("allreduce"), slower
+    )

@@ -1,14 +1,11 @@
 """Results from measured runs, for rows whose throughput and samples are known."""
 
-from math import exp, sqrt
-
 import pytest
 
 from dsgd_bench.analysis.aggregation import group_runs
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.decision.doubts import DoubtKind, NoWinner
 from dsgd_bench.analysis.decision.ranking import decide_conditions
-from dsgd_bench.analysis.ties import Closeness
 from tests.support.runs.known_runs import change, disturb, measured_row, with_settings
 from tests.support.runs.report_verdicts import (
     make_runs,
@@ -35,9 +32,7 @@ def list_doubts(verdict):
     return [doubt.kind for doubt in verdict.doubt_causes]
 
 
-@pytest.mark.parametrize(
-    ("repeats", "outcome"), [(1, "ahead"), (5, "ahead"), (6, "win")]
-)
+@pytest.mark.parametrize(("repeats", "outcome"), [(1, "ahead"), (2, "win"), (6, "win")])
 @pytest.mark.parametrize(
     ("gain", "cost", "leader"),
     [
@@ -50,7 +45,6 @@ def list_doubts(verdict):
 def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
     gain, cost, leader, repeats, outcome
 ):
-    """Six unanimous pairs are the fewest with a two-sided p-value below 5 %."""
     verdict = single_verdict(
         measured_row("sgp", 0.4 * gain, 3 * cost, repeats=repeats),
         measured_row("allreduce", 0.4, 3, repeats=repeats),
@@ -67,10 +61,10 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
     )
     assert verdict.result.factors == pytest.approx((gain, cost))
 
-    # The older fields are the measured winner's.
+    # These fields are the faster side's.
     power = 1 if leader == "sgp" else -1
-    assert record["winner"] == leader
-    assert record["seconds"] == pytest.approx(7.5 * min(1, cost / gain))
+    assert (record["winner"], record["fastest"]) == (result["winner"], leader)
+    assert record["fastest_seconds"] == pytest.approx(7.5 * min(1, cost / gain))
     assert record["speedup"] == pytest.approx((gain / cost) ** power)
     assert record["throughput_ratio"] == pytest.approx(gain**power)
     assert record["sample_ratio"] == pytest.approx(cost**power)
@@ -78,83 +72,11 @@ def test_the_speedup_is_the_gain_in_throughput_over_the_cost_in_samples(
 
 
 @both_directions
-def test_the_interval_of_six_pairs_spans_their_ratios(fast, slow):
-    ratios = [1.2 * 1.1**index for index in range(6)]
-    result = decide(make_runs(fast, *[1.0] * 6), make_runs(slow, *ratios)).result
-    power = 1 if fast == "sgp" else -1
-    assert result.speedup == pytest.approx((1.2 * 1.1**2.5) ** power)
-    assert result.interval == pytest.approx(sorted([1.2**power, ratios[-1] ** power]))
-
-
-@both_directions
-@pytest.mark.parametrize(
-    ("ratios", "outcome"),
-    [
-        ([1.0], "tie"),
-        ([1.099], "too close to call"),
-        ([1.101], "ahead"),
-        ([1.099] * 6, "tie"),
-        ([1.101] * 6, "win"),
-        ([1.05] * 5 + [1.101], "too close to call"),
-        ([1.05] * 5 + [1 / 1.099], "tie"),
-        ([1.05] * 5 + [1 / 1.101], "too close to call"),
-    ],
-)
-def test_a_tie_lies_within_a_tenth_and_a_lead_beyond_it(fast, slow, ratios, outcome):
-    rows = make_runs(fast, *[1.0] * len(ratios)), make_runs(slow, *ratios)
-    result = decide(*rows).result
-    assert result.outcome == outcome
-    assert (result.leader is None) == (outcome not in ("ahead", "win"))
-
-
-def test_without_a_target_a_significant_lead_may_be_small():
-    result = decide(
-        make_runs("sgp", *[1.0] * 6, target=None),
-        make_runs("allreduce", *[1.05] * 6, target=None),
-    ).result
-    assert (result.outcome, result.speedup) == ("win", pytest.approx(1.05))
-
-
-@pytest.mark.parametrize(("errors", "is_close"), [(1.49, True), (1.51, False)])
-def test_a_lead_must_exceed_one_and_a_half_standard_errors(errors, is_close):
-    """The log ratios g - 0.2 and g + 0.2 have the standard error 0.2."""
-    ratios = exp(errors * 0.2 - 0.2), exp(errors * 0.2 + 0.2)
-    verdict = decide(make_runs("sgp", 1.0, 1.0), make_runs("allreduce", *ratios))
-    assert verdict.closeness is (Closeness.SEEDS if is_close else None)
-
-    rows = []
-    lead = exp(errors * 0.5 / sqrt(2))  # the spreads 0.3 and 0.4 combine to 0.5
-    for kind, seconds, spread in ("sgp", 1.0, 0.3), ("allreduce", lead, 0.4):
-        search = search_record({"optimizer.lr": 0.1}, spread=spread)
-        rows.append(change(make_runs(kind, seconds, seconds), "trial", tuning=search))
-    assert decide(*rows).closeness is (Closeness.SEEDS if is_close else None)
-
-
-@pytest.mark.parametrize(("resolution", "is_close"), [(0.49, False), (0.51, True)])
-def test_a_lead_must_exceed_the_resolution(resolution, is_close):
-    slower = make_runs("allreduce", 1.5, resolution=resolution)
-    verdict = decide(make_runs("sgp", 1.0), slower)
-    assert verdict.closeness is (Closeness.RESOLUTION if is_close else None)
-
-
-@pytest.mark.parametrize(
-    ("cost", "lead", "is_explained"),
-    [(1.3, 1.29, True), (1.3, 1.31, False), (1.101, 1.09, True), (1.099, 1.09, False)],
-)
-def test_shared_cores_explain_a_lead_up_to_their_cost(cost, lead, is_explained):
-    verdict = decide(
-        change(make_runs("sgp", 1.0), "times", sharing_cost=1.5),
-        change(make_runs("allreduce", lead), "times", sharing_cost=1.5 * cost),
-    )
-    assert (verdict.closeness is Closeness.SHARED_CORES) == is_explained
-
-
-@both_directions
-def test_a_miss_bounds_the_speedup_by_the_end_of_its_run(fast, slow):
+def test_a_miss_bounds_the_speedup_by_its_budget(fast, slow):
     missed = change(make_runs(slow, None), "quality", curve=((0.0, 2.0), (30.0, 0.6)))
     result = decide(make_runs(fast, 4.0), missed).result
     assert result.is_bound
-    assert result.speedup == pytest.approx(30 / 4 if fast == "sgp" else 4 / 30)
+    assert result.speedup == pytest.approx(36 / 4 if fast == "sgp" else 4 / 36)
 
 
 def test_the_best_rival_faces_the_best_all_reduce():
@@ -193,7 +115,7 @@ def test_a_row_without_a_known_time_makes_a_result_unreliable(kind, status, doub
     assert verdict.result.outcome == ("unreliable" if doubt else "ahead")
     lacks_baseline = doubt and kind == "allreduce-bucketed"
     assert verdict.result.speedup == (None if lacks_baseline else pytest.approx(2))
-    assert verdict.record()["speedup"] == verdict.result.speedup
+    assert verdict.record()["speedup"] == (None if doubt else verdict.result.speedup)
 
 
 @pytest.mark.parametrize(
@@ -231,21 +153,6 @@ def test_the_control_competes_within_one_and_a_half_times_the_best(seconds, is_c
     assert record["control_is_competitive"] == is_close
 
 
-@pytest.mark.parametrize(("lead", "is_tested"), [(1.099, False), (1.101, True)])
-def test_a_lead_of_a_tenth_can_be_confirmed(lead, is_tested):
-    verdict = decide(make_runs("sgp", 1.0), make_runs("allreduce", lead))
-    assert (verdict.result.remedy == "confirm") == is_tested
-
-
-@pytest.mark.parametrize(("runs", "repeats"), [(7, 10), (10, 15), (15, 20)])
-def test_an_open_result_asks_for_the_repeats_of_the_next_test(runs, repeats):
-    ratios = [(0.5, 2.0)[index % 2] for index in range(runs)]
-    result = decide(
-        make_runs("sgp", *[1.0] * runs), make_runs("allreduce", *ratios)
-    ).result
-    assert (result.remedy, result.repeats) == ("repeats", repeats)
-
-
 @pytest.mark.parametrize(("ratio", "winner"), [(1.5, "sgp"), (0.5, "allreduce")])
 def test_a_confirmation_holds_only_if_the_new_seeds_agree(ratio, winner):
     verdict = decide(
@@ -254,7 +161,6 @@ def test_a_confirmation_holds_only_if_the_new_seeds_agree(ratio, winner):
         stored=store_confirmation("sgp", "allreduce"),
     )
     (confirmation,) = verdict.confirmations
-    assert confirmation.has_held == (winner == "sgp")
     assert confirmation.record()["speedup"] == pytest.approx(ratio)
     assert verdict.winner.algorithm == winner
     assert verdict.result.speedup == pytest.approx(ratio)
@@ -271,7 +177,7 @@ def test_a_row_that_diverged_once_leaves_the_others_their_winner():
     verdict = decide(
         make_runs("sgp", 1.0, 1.0, "diverged"), make_runs("allreduce", 2.0)
     )
-    assert (verdict.no_winner, verdict.winner.algorithm) == (None, "allreduce")
+    assert (verdict.no_winner, verdict.fastest.algorithm) == (None, "allreduce")
 
 
 def test_the_most_disturbed_row_counts():
@@ -284,16 +190,6 @@ def test_an_absent_trial_of_another_problem_is_no_rival():
     (absent,) = with_settings(make_runs("dasgd", 1.0), {"problem.kind": "mlp"})
     rows = make_runs("sgp", 1.0), make_runs("allreduce", 2.0)
     assert not list_doubts(decide(*rows, absent=[absent.trial]))
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "outcome"),
-    [("allreduce", "sgp", "ahead"), ("sgp", "allreduce", "win")],
-)
-def test_a_rival_must_beat_only_all_reduce_but_that_every_rival(first, second, outcome):
-    undecided = make_runs("dasgd", 0.9, *[5.0] * 7)
-    rows = make_runs(first, *[1.0] * 8), make_runs(second, *[2.0] * 8), undecided
-    assert decide(*rows).result.outcome == outcome
 
 
 @pytest.mark.parametrize(("ratio", "close"), [(1.099, ["dasgd"]), (1.101, [])])
@@ -330,16 +226,6 @@ def test_only_the_largest_size_is_offered_a_confirmation():
     assert remedies == ["repeats", "confirm"]
 
 
-@pytest.mark.parametrize(("later", "winner"), [(1.9, "sgp"), (2.1, "allreduce")])
-def test_the_runner_up_wins_on_further_seeds_that_it_shares(later, winner):
-    verdict = decide(
-        make_runs("sgp", 1.0, later, later),
-        make_runs("allreduce", 2.0, 2.0, 2.0),
-        make_runs("dasgd", 9.0),
-    )
-    assert verdict.winner.algorithm == winner
-
-
 def test_a_miss_still_has_a_ratio_of_throughputs():
     missed = change(make_runs("sgp", None), "times", per_epoch=2.0)
     result = decide(missed, make_runs("allreduce", 5.0)).result
@@ -352,17 +238,75 @@ def test_one_crash_among_unreadable_runs_is_a_failure():
     assert decide([crashed], unreadable).no_winner is NoWinner.FAILED
 
 
-def test_one_open_lead_asks_for_the_repeats_of_the_row_with_the_fewest():
-    result = decide(
-        make_runs("allreduce", *[1.0] * 16),
-        make_runs("sgp", *[0.9, 3.0] * 6),
-        make_runs("dasgd", *[9.0] * 16),
-    ).result
-    assert (result.remedy, result.repeats) == ("repeats", 15)
-
-
 def test_a_verdict_is_tuned_only_if_every_row_is():
     search = search_record({"optimizer.lr": 0.1})
     tuned = change(make_runs("sgp", 1.0), "trial", tuning=search)
     assert decide(tuned).tuned
     assert not decide(tuned, make_runs("allreduce", 2.0)).tuned
+
+
+@both_directions
+@pytest.mark.parametrize(
+    ("search", "allowance"), [({}, 1.1), ({"global_batch": 64}, 1.05)]
+)
+@pytest.mark.parametrize("excess", [0.999, 1.001])
+def test_a_win_must_exceed_the_allowance(fast, slow, search, allowance, excess):
+    tuning = search_record({"optimizer.lr": 0.1}, **search)
+    rows = [
+        change(runs, "trial", tuning=tuning, origins={"rate": "searched"})
+        for runs in (
+            make_runs(fast, 1.0, 1.0),
+            make_runs(slow, *[allowance * excess] * 2),
+        )
+    ]
+    assert decide(*rows).record()["winner"] == (fast if excess > 1 else None)
+
+
+@pytest.mark.parametrize(
+    ("baseline", "outcome", "advised"),
+    [
+        ([1.09] * 2, "too close to call", "allreduce"),  # it ends at 1.199
+        ([1.095] * 2, "ahead", "sgp"),
+        ([0.6, 1.1] * 3, "too close to call", "allreduce"),
+        ([1.05], "ahead", "sgp"),
+    ],
+)
+def test_all_reduce_is_advised_if_the_interval_ends_below_1_2(
+    baseline, outcome, advised
+):
+    rows = make_runs("sgp", *[1.0] * len(baseline)), make_runs("allreduce", *baseline)
+    result = decide(*rows).record()["result"]
+    assert (result["outcome"], result["advised"]) == (outcome, advised)
+
+
+def test_a_short_budget_of_all_reduce_decides_nothing():
+    result = decide(
+        make_runs("sgp", 90.0, 90.0), make_runs("allreduce", None, None)
+    ).result
+    assert (result.outcome, result.leader.name, result.is_bound) == (
+        "ahead",
+        "SGP",
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("others", "winner"), [((), "sgp"), (("dasgd", "dpsgd"), None)]
+)
+def test_more_rivals_widen_the_interval(others, winner):
+    rows = [make_runs(kind, *[9.0] * 6) for kind in others]
+    rows += make_runs("sgp", *[1.0] * 6), make_runs("allreduce", *[1.05, 1.7] * 3)
+    verdict = decide(*rows)
+    assert verdict.record()["winner"] == winner
+    assert (verdict.result.rival.significance.value == "faster") == bool(winner)
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "wins"), [(1.05, 1.3, False), (1.05, 1.2, True), (1.3, 1.05, True)]
+)
+def test_the_interval_covers_the_losers_cost_of_shared_cores(own, other, wins):
+    verdict = decide(
+        change(make_runs("sgp", 1.0, 1.0), "times", sharing_cost=own),
+        change(make_runs("allreduce", 1.2, 1.2), "times", sharing_cost=other),
+    )
+    assert bool(verdict.winner) == (verdict.result.interval[0] > 1) == wins

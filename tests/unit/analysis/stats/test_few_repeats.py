@@ -4,7 +4,6 @@ from math import atan, log, pi, sqrt
 
 import numpy as np
 import pytest
-
 from dsgd_bench.analysis.stats.few_repeats import (
     LogRatios,
     judge_family,
@@ -12,7 +11,8 @@ from dsgd_bench.analysis.stats.few_repeats import (
     pairs_needed,
     student_p,
 )
-from dsgd_bench.analysis.stats.paired import Significance
+
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 
 FASTER, SLOWER, OPEN = Significance
 

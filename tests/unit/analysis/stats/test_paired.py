@@ -1,183 +1,76 @@
-"""Paired significance tests for runs that share their seeds."""
+"""The interval of a ratio of paired times, and the way in which misses count."""
 
-from itertools import product
-from math import exp, inf
+from math import exp, hypot, inf, log
 
-import numpy as np
 import pytest
 
-from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate, ratio_of_medians
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,
-    PairedComparison,
-    Significance,
     compare_pairs,
     estimate_difference,
-    holm_significance,
-    pairs_needed,
 )
-
-STUDIES = 2000
-
-SHARED = NOISE = 0.1
-"""Standard deviations of the log time: per seed and per run."""
+from dsgd_bench.analysis.stats.speedup_interval import Significance
 
 
-def correlated_times(rng, runs, *, ratio=1.0):
-    """Return times of two algorithms that share half of their variance."""
-    seeds = rng.normal(0.0, SHARED, runs)
-    first, second = np.exp(seeds + rng.normal(0.0, NOISE, (2, runs)))
-    return first * ratio, second
+def compare(*ratios, **options):
+    pairs = [(CensoredTime(3 * ratio), CensoredTime(3.0)) for ratio in ratios]
+    return compare_pairs(pairs, **options)
 
 
-def censored_pairs(first, second, end=inf):
-    """Return the runs as pairs, with times above `end` censored."""
-    return [
-        (CensoredTime(min(a, end), a <= end), CensoredTime(min(b, end), b <= end))
-        for a, b in zip(first.tolist(), second.tolist(), strict=True)
-    ]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("runs", [6, 7, 10, 20])
-def test_interval_has_nominal_coverage(runs):
-    rng, inside = np.random.default_rng(runs), 0
-    for _ in range(STUDIES):
-        result = compare_pairs(censored_pairs(*correlated_times(rng, runs, ratio=0.8)))
-        inside += result.ratio.low <= 0.8 <= result.ratio.high
-    # with 6 runs, the only available interval has 96.9 % coverage
-    assert 0.935 < inside / STUDIES < (0.98 if runs == 6 else 0.97)
-
-
-@pytest.mark.slow
-def test_interval_keeps_its_coverage_with_censored_times():
-    rng, inside, stopped = np.random.default_rng(3), 0, 0
-    for _ in range(STUDIES):
-        first, second = correlated_times(rng, 10, ratio=0.9)
-        result = compare_pairs(censored_pairs(first, second, end=1.1))
-        inside += result.ratio.low <= 0.9 <= result.ratio.high
-        stopped += result.ratio.low == 0.0
-    assert inside / STUDIES > CONFIDENCE - 0.015
-    assert stopped > 0
-
-
-@pytest.mark.exhaustive
-def test_holm_correction_limits_the_family_wise_error_rate():
-    rng, wrong = np.random.default_rng(5), 0
-    for _ in range(STUDIES):
-        seeds = rng.normal(0.0, SHARED, 12)
-        second, *others = np.exp(seeds + rng.normal(0.0, NOISE, (21, 12)))
-        significant = holm_significance(
-            [compare_pairs(censored_pairs(first, second)) for first in others]
-        )
-        wrong += set(significant) != {Significance.INCONCLUSIVE}
-    assert wrong / STUDIES < 1.0 - CONFIDENCE + 0.01
-
-
-def test_pairing_narrows_the_interval():
-    """In theory pairing scales the width by sqrt(1/2), and medians are wider still."""
-    rng, widths = np.random.default_rng(7), []
-    for _ in range(100):
-        first, second = correlated_times(rng, 20)
-        one = compare_pairs(censored_pairs(first, second)).ratio
-        other = ratio_of_medians(first, second, resamples=500)
-        widths.append((one.high - one.low) / (other.high - other.low))
-    assert np.median(widths) < 0.65
-
-
-@pytest.mark.parametrize("runs", [1, 2, 5, 6, 8])
-def test_p_value_matches_the_exact_permutation_test(runs):
-    """Under the null hypothesis, both signs of each log ratio are equally likely."""
-    logs = np.random.default_rng(runs).normal(0.3, 0.5, runs)
-
-    def chance(signed):
-        return compare_pairs(
-            [(CensoredTime(exp(value)), CensoredTime(1.0)) for value in signed]
-        ).single_test_p
-
-    all_signs = [np.array(signs) for signs in product((-1, 1), repeat=runs)]
-    ranks = np.abs(logs).argsort().argsort() + 1
-    middle = ranks.sum() / 2
-    first = abs(ranks[logs > 0].sum() - middle)
-    as_clear = sum(abs(ranks[s > 0].sum() - middle) >= first for s in all_signs)
-    assert chance(logs) == pytest.approx(as_clear / 2**runs)
-
-
-def test_single_pair_is_inconclusive_and_estimates_pairs_needed():
-    result = compare_pairs([(CensoredTime(1.0), CensoredTime(2.0))])
-    assert result.ratio.value == pytest.approx(0.5)
-    assert result.ratio.confidence is None
-    assert holm_significance([result]) == [Significance.INCONCLUSIVE]
-    assert pairs_needed(result) == 6
-    assert pairs_needed(result, comparisons=20) == 11
-
-
-def test_recommended_number_of_pairs_has_enough_power():
-    rng, significant = np.random.default_rng(11), 0
-    number = pairs_needed(
-        PairedComparison(Estimate(0.9, 0.8, 1.0, 6, 0.95), 0.1, 0.145)
-    )
-    for _ in range(200):
-        logs = rng.normal(np.log(0.9), 0.145, number)
-        result = compare_pairs(
-            [(CensoredTime(exp(value)), CensoredTime(1.0)) for value in logs]
-        )
-        significant += holm_significance([result]) == [Significance.FASTER]
-    assert number == 30  # 29 are needed, rounded up to the next interim analysis
-    assert 0.7 < significant / 200 < 0.9
-
-
-def test_equal_times_are_never_significant():
-    same = compare_pairs([(CensoredTime(2.0), CensoredTime(2.0 + 1e-12))] * 12)
-    assert same.ratio.value == 1.0
-    assert same.single_test_p == 1.0
-    assert holm_significance([same]) == [Significance.INCONCLUSIVE]
-    assert pairs_needed(same) is None
-
-
-def test_censored_time_is_only_a_lower_bound():
-    late = [(CensoredTime(1.0, done=False), CensoredTime(3.0))] * 8
-    result = compare_pairs([*late, (CensoredTime(4.0), CensoredTime(3.0))])
-    assert result.ratio.value >= 1.0
-    assert result.ratio.high == inf
-    assert holm_significance([result]) == [
-        Significance.INCONCLUSIVE
-    ]  # the censored runs might have finished at 2
-    result = compare_pairs([(CensoredTime(5.0, done=False), CensoredTime(3.0))] * 8)
-    assert holm_significance([result]) == [Significance.SLOWER]
-
-
-def test_uninformative_pairs_are_dropped():
-    stopped = (CensoredTime(9.0, done=False), CensoredTime(9.0, done=False))
-    timeless = (CensoredTime(0.0), CensoredTime(1.0))
-    assert compare_pairs([stopped, timeless]) is None
-    assert (
-        compare_pairs(
-            [stopped, timeless, (CensoredTime(1.0), CensoredTime(2.0))]
-        ).ratio.count
-        == 1
+@pytest.mark.parametrize("allowance", [1.0, 1.1])
+@pytest.mark.parametrize(("comparisons", "quantile"), [(1, 2.571), (5, 4.032)])
+def test_the_interval_is_students_with_the_allowance(allowance, comparisons, quantile):
+    """The quantiles of 5 degrees of freedom are those of 97.5 % and 99.5 %."""
+    ratios = [2 * exp(0.1), 2 * exp(-0.1)] * 3
+    ratio = compare(*ratios, allowance=allowance, comparisons=comparisons).ratio
+    factor = exp(hypot(quantile * 0.1 / 5**0.5, log(allowance)))
+    assert (ratio.value, ratio.low, ratio.high) == pytest.approx(
+        (2, 2 / factor, 2 * factor), rel=1e-4
     )
 
 
-def test_paired_difference_excludes_variation_between_seeds():
-    rng = np.random.default_rng(13)
-    seeds, apart = rng.normal(0.9, 0.2, 12), rng.normal(0.01, 0.002, 12)
-    result = estimate_difference([*zip(seeds + apart, seeds, strict=True)])
-    assert result.low < result.value < result.high
-    assert result.value == pytest.approx(0.01, abs=0.002)
-    assert result.high - result.low < 0.01  # excludes the variation between seeds
-    assert estimate_difference([(0.9, 0.8)]).confidence is None
-    assert estimate_difference([]) is None
+@pytest.mark.parametrize(
+    ("ratios", "significance"),
+    [
+        ([0.01], Significance.INCONCLUSIVE),
+        ([1.0] * 3, Significance.INCONCLUSIVE),
+        ([1 + 1e-15] * 3, Significance.INCONCLUSIVE),
+        ([1.001] * 2, Significance.SLOWER),
+        ([0.5, 0.51, 0.52], Significance.FASTER),
+    ],
+)
+def test_a_difference_is_significant_if_the_interval_excludes_1(ratios, significance):
+    assert compare(*ratios).significance is significance
 
 
-def test_extreme_times_still_give_a_ratio():
-    result = compare_pairs(
-        [
-            (CensoredTime(1e-300), CensoredTime(1e300)),
-            (CensoredTime(1e300), CensoredTime(1e-300)),
-        ]
-        * 4
-    )
-    assert result.ratio.low < 1e-300
-    assert result.ratio.high > 1e300
-    assert pairs_needed(result) is None
+@pytest.mark.parametrize(
+    ("budget", "other", "ratio"),
+    [
+        (10.0, CensoredTime(4.0), 3.0),
+        (1.0, CensoredTime(4.0), 1.0),
+        (inf, CensoredTime(4.0), 1.2),
+        (10.0, CensoredTime(4.0, done=False), 1.0),
+    ],
+)
+def test_a_miss_counts_by_its_budget_and_is_never_faster(budget, other, ratio):
+    even = CensoredTime(1.0), CensoredTime(1.0)
+    comparison = compare_pairs([(CensoredTime(budget, done=False), other), even])
+    assert comparison.ratio.value == pytest.approx(ratio**0.5)
+    assert comparison.misses == (1, not other.done)
+
+
+def test_misses_and_zero_times_alone_give_no_ratio():
+    missed = CensoredTime(1.0, done=False)
+    assert compare_pairs([(missed, missed), (CensoredTime(0.0), missed)]) is None
+
+
+@pytest.mark.parametrize(
+    ("ratios", "needed"), [([1.3], 6), ([1.0, 1.7] * 2, 10), ([1.05, 1.1], None)]
+)
+def test_the_needed_pairs_would_exclude_1_with_the_same_spread(ratios, needed):
+    assert compare(*ratios, allowance=1.1).pairs_needed == needed
+
+
+def test_a_difference_has_students_interval():
+    difference = estimate_difference([(3.0, 1.0), (5.0, 1.0)])
+    assert (difference.value, difference.high) == pytest.approx((3, 15.706), rel=1e-4)

@@ -20,7 +20,7 @@ def make_condition(factor, **seconds):
 def test_the_seeds_decide_which_rivals_are_within_a_tenth(epochs, close):
     lucky = with_seeds(make_runs("dasgd", 0.9), epochs)  # 1.08 or 1.107 on average
     verdict = single_verdict(*make_condition(1.0, sgp=1.0, allreduce=2.0), lucky)
-    assert verdict.winner.algorithm == "dasgd"
+    assert verdict.fastest.algorithm == "dasgd"
     assert verdict.record()["result"]["winner"] == "sgp"
     assert verdict.record()["result"]["close_rivals"] == close
     assert verdict.sentence.startswith("SGP is 2.00 (")
@@ -36,15 +36,16 @@ def test_a_rival_without_seeds_is_judged_by_its_run(seconds, is_close):
     assert bool(result.close_rivals) == is_close
 
 
-def test_the_finding_names_the_rival_that_is_among_the_best_wherever_one_wins():
+def test_the_finding_names_only_the_tested_rivals():
     overview = answer(
         *make_condition(1.0, allreduce=1.0, sgp=1.3, dasgd=1.35),
         *make_condition(2.0, allreduce=1.3, sgp=1.0, dasgd=1.05),
         *make_condition(3.0, allreduce=1.5, sgp=2.0, dasgd=1.0),
     )
     assert overview.lead == (
-        f"With one rank 2{TIMES} slower or one rank 3{TIMES} slower, DASGD is about 1.3"
-        " to 1.5 times as fast as all-reduce. All-reduce is fastest with no slowdown."
+        f"With one rank 2{TIMES} slower, SGP is about 1.3 times as fast as all-reduce."
+        f" With one rank 3{TIMES} slower, DASGD is about 1.5 times as fast as"
+        " all-reduce. All-reduce is fastest with no slowdown."
     )
 
 
@@ -58,15 +59,6 @@ def test_beside_a_rivals_win_the_finding_counts_the_wins_of_all_reduce():
     assert answer(*wins, *tie).lead.endswith(f"slower or one rank 3{TIMES} slower.")
 
 
-def test_different_winners_get_one_sentence_each():
-    overview = answer(
-        *make_condition(2.0, allreduce=1.3, sgp=1.0, dasgd=2.0),
-        *make_condition(3.0, allreduce=1.5, sgp=2.0, dasgd=1.0),
-    )
-    assert "slower, SGP is about 1.3 times as fast as all-reduce. With" in overview.lead
-    assert overview.lead.endswith("DASGD is about 1.5 times as fast as all-reduce.")
-
-
 @pytest.mark.parametrize(
     ("seconds", "epochs", "cause"),
     [
@@ -78,5 +70,5 @@ def test_a_win_of_all_reduce_has_the_larger_factor_as_its_cause(seconds, epochs,
     rival = make_runs("sgp", seconds, spans={"compute": 3, "transfer": 1})
     overview = answer(with_seeds(rival, epochs), *make_condition(1.0, allreduce=1.0))
     assert result_of(overview) == (
-        f"All-reduce is 1.32 (1.23 to 1.42) times as fast as SGP, which {cause}."
+        f"All-reduce is 1.32 (1.17 to 1.49) times as fast as SGP, which {cause}."
     )

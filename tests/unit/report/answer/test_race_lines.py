@@ -48,7 +48,7 @@ def test_a_side_wins_if_and_only_if_the_interval_excludes_1(times, winner):
     assert record["result"]["winner"] == winner
     assert record["certainty"] == ("significant" if winner else "inconclusive")
     assert record["speedup"] == pytest.approx(max(result.speedup, 1 / result.speedup))
-    assert record["seconds"] == pytest.approx(
+    assert record["fastest_seconds"] == pytest.approx(
         min(map(geometric_mean, (times, BASELINE)))
     )
     assert record["tuned"]
@@ -101,7 +101,7 @@ def test_a_leaders_miss_loses_that_seed_and_nothing_else(status):
     verdict = single_verdict(*rows)
     assert verdict.result.speedup == pytest.approx((8 * 21 / 60) ** 0.25)
     assert (verdict.result.is_bound, verdict.doubts) == (True, ())
-    assert verdict.result.outcome == "too close to call"
+    assert verdict.result.outcome == "ahead"
     assert "SGP is at most 1.29" in verdict.sentence
     assert "on 1 of 4 seeds" in verdict.sentence
 
@@ -113,7 +113,7 @@ def test_a_leaders_miss_loses_that_seed_and_nothing_else(status):
 
 def test_a_short_budget_gives_no_win_to_a_leader_that_always_missed():
     verdict = single_verdict(*make_race(*[None] * 4, baseline=[200.0] * 4))
-    assert (verdict.result.leader.name, verdict.result.speedup) == ("all-reduce", None)
+    assert (verdict.winner, verdict.result.advised.name) == (None, "all-reduce")
 
 
 @pytest.mark.parametrize("rate", ["written", "default"])

@@ -24,11 +24,11 @@ def test_sentence_has_winner_margin_certainty_and_reason():
         make_runs("adpsgd", 1.0, factor=10.0),
     )
     assert result.text == (
-        "10x on rank 0: In one run, AD-PSGD was 3.00 times as fast as all-reduce, which"
-        " waited 67 % of the time for rank 0. This is not significant. AD-PSGD took"
+        "10x on rank 0: Undecided: in one run, AD-PSGD was 3.00 times as fast as"
+        " all-reduce, which waited 67 % of the time for rank 0. AD-PSGD took"
         " 1.00 s to reach the target, and all-reduce 3.00 s."
     )
-    assert (result.winner.algorithm, result.seconds) == ("adpsgd", 1.0)
+    assert (result.winner, result.fastest.algorithm) == (None, "adpsgd")
     assert result.certainty is Certainty.SINGLE_RUN
 
 
@@ -43,10 +43,10 @@ def test_clear_lead_over_all_is_significant():
 
 def test_few_runs_are_inconclusive():
     result = single_verdict(
-        make_runs("allreduce", 2.0, 2.1, 2.2), make_runs("adpsgd", 1.0, 1.1, 1.2)
+        make_runs("allreduce", 2.0, 1.4, 2.9), make_runs("adpsgd", 1.0, 1.1, 1.2)
     )
     assert result.certainty is Certainty.INCONCLUSIVE
-    assert "This is not significant." in result.sentence
+    assert result.sentence.startswith("Undecided: in 3 runs, AD-PSGD was 1.83 (")
 
 
 def test_lower_median_is_not_called_faster_against_the_paired_runs():
@@ -54,30 +54,18 @@ def test_lower_median_is_not_called_faster_against_the_paired_runs():
         make_runs("allreduce", 1.0, 2.1, 3.0, target=None),
         make_runs("adpsgd", 1.5, 2.0, 4.0, target=None),
     )
-    assert result.sentence.startswith("Too close to call: in 3 runs, all-reduce was")
+    assert result.sentence.startswith("Undecided: in 3 runs, all-reduce was")
 
 
-def test_lead_over_the_reference_does_not_cover_a_close_runner_up():
+def test_a_win_names_a_close_runner_up():
     close = [time * (1.1, 0.95)[i % 2] for i, time in enumerate(spread(1.0))]
     result = single_verdict(
         make_runs("allreduce", *spread(2.0), target=None),
         make_runs("adpsgd", *spread(1.0), target=None),
         make_runs("dpsgd", *close, target=None),
     )
-    assert result.certainty is Certainty.INCONCLUSIVE
+    assert result.certainty is Certainty.SIGNIFICANT
     assert "D-PSGD is close to AD-PSGD." in result.sentence
-
-
-@pytest.mark.parametrize("count", [1, 14])
-@pytest.mark.parametrize(("time", "gap"), [(1.02, 0.1), (1.0, 0.0)])
-def test_difference_below_the_resolution_is_no_lead(count, time, gap):
-    result = single_verdict(
-        make_runs("allreduce", *spread(time, count), resolution=gap),
-        make_runs("adpsgd", *spread(1.0, count), resolution=gap),
-    )
-    is_measured = count > 1 or time == 1.0
-    assert (result.certainty is Certainty.TIE) == is_measured
-    assert result.sentence.startswith("A tie:" if is_measured else "Too close to call:")
 
 
 @pytest.mark.parametrize(
@@ -119,7 +107,7 @@ def test_misses_and_failures_are_stated(reference, other, words):
     result = single_verdict(
         make_runs("allreduce", *reference), make_runs("adpsgd", *other)
     )
-    assert result.winner.algorithm == "adpsgd"
+    assert result.fastest.algorithm == "adpsgd"
     assert words in result.sentence
     assert "inf " not in result.sentence
 
@@ -185,7 +173,7 @@ def test_control_never_wins_and_warns_when_it_comes_close(best, control, warned)
     result = single_verdict(
         make_runs("allreduce", best), make_runs("independent", control)
     )
-    assert result.winner is None or result.winner.algorithm == "allreduce"
+    assert result.fastest is None or result.fastest.algorithm == "allreduce"
     warning = verdict.control_warning([result])
     assert warning.startswith("This workload does not need communication") == warned
 
@@ -243,23 +231,6 @@ def test_caveats_mention_simulation_and_missing_tuning():
 
 
 @pytest.mark.parametrize(
-    ("seconds", "tuned", "certainty"),
-    [
-        (0.95, True, Certainty.TIE),
-        (0.95, False, Certainty.TIE),
-        (0.7, False, Certainty.SIGNIFICANT),
-        (0.85, True, Certainty.SIGNIFICANT),
-    ],
-)
-def test_only_measured_equality_is_a_tie(seconds, tuned, certainty):
-    (result,) = tuned_runs.study_of(
-        tuned_runs.runs("allreduce", 1.0, lr=0.4, tuned=tuned),
-        tuned_runs.runs("adpsgd", seconds, lr=0.4, tuned=tuned),
-    ).verdicts
-    assert (result.certainty, result.record()["tuned"]) == (certainty, tuned)
-
-
-@pytest.mark.parametrize(
     ("baseline", "steps", "winner", "settings", "expected"),
     [
         ("allreduce", 499, "diloco", {}, "all-reduce, fewer than 10 periods of DiLoCo"),
@@ -307,3 +278,12 @@ def test_speedup_agrees_with_the_medians_or_says_why_not(times, is_explained):
         make_runs("allreduce", 2.0, 3.0, 4.0), make_runs("adpsgd", *times)
     )
     assert ("the same seed" in verdict.shared_caveats([result])) == is_explained
+
+
+def test_a_narrow_interval_advises_all_reduce_with_the_most_gain():
+    result = single_verdict(
+        make_runs("allreduce", 1.05, 1.05), make_runs("sgp", 1.0, 1.0)
+    )
+    assert result.sentence.startswith(
+        "Use all-reduce, because SGP could gain at most 16 %: in 2 runs, SGP was 1.05"
+    )

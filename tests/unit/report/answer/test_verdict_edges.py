@@ -1,12 +1,8 @@
 """The verdict and its sentences where several rows, sizes or conditions compete."""
 
-from dataclasses import replace
-
 import pytest
 
-from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.report.answer.notes import join_algorithms
-from dsgd_bench.report.answer.verdict import decide
 from dsgd_bench.report.tables.numbers import TIMES
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 from tests.unit.report.answer.test_answer import answer, note, on_nodes, summarize
@@ -21,52 +17,18 @@ def list_kinds(configs):
     return [config.algorithm for config in configs]
 
 
-def test_each_row_is_the_winner_tied_close_or_behind():
-    times = {"sgp": 1.0, "dasgd": 1.0, "adpsgd": 1.05, "allreduce": 2.0, "dpsgd": 3.0}
-    verdict = single_verdict(*(make_runs(*item) for item in times.items()))
-    assert {verdict.winner.algorithm, *list_kinds(verdict.tied)} == {"sgp", "dasgd"}
-    assert list_kinds(verdict.close) == ["adpsgd"]
+def test_each_row_is_the_winner_close_or_behind():
+    times = {"sgp": 1.0, "dasgd": 1.05, "allreduce": 2.0, "dpsgd": 3.0}
+    verdict = single_verdict(*(make_steady(*item) for item in times.items()))
+    assert list_kinds([verdict.winner, *verdict.close]) == ["sgp", "dasgd"]
     assert list_kinds(verdict.behind) == ["allreduce", "dpsgd"]
-    assert verdict.lead.speedup == pytest.approx(2.0)
-    assert verdict.beats_all_reduce
-
-
-@pytest.mark.parametrize(("seconds", "is_close"), [(1.09, True), (1.11, False)])
-def test_a_lead_below_a_tenth_is_not_decided(seconds, is_close):
-    verdict = single_verdict(make_runs("sgp", 1.0), make_runs("allreduce", seconds))
-    assert (bool(verdict.close), verdict.beats_all_reduce) == (is_close, not is_close)
 
 
 def test_a_winning_all_reduce_states_its_lead_over_the_runner_up():
     times = {"allreduce-bucketed": 1.0, "sgp": 1.5, "allreduce": 2.0}
     verdict = single_verdict(*(make_runs(*item) for item in times.items()))
-    assert verdict.lead.over.algorithm == "sgp"
-    assert not verdict.beats_all_reduce
-
-
-def test_a_close_all_reduce_has_priority_over_a_closer_row():
-    times = {"sgp": 1.0, "dasgd": 1.02, "allreduce": 1.05, "allreduce-bucketed": 2.0}
-    verdict = single_verdict(*(make_runs(*item) for item in times.items()))
-    assert verdict.lead is None
-    assert verdict.close_lead.speedup == pytest.approx(1.05)
-
-
-def test_only_single_runs_of_all_rows_are_called_so():
-    baseline = make_runs("allreduce", 2.0)
-    verdicts = [single_verdict(make_steady("sgp", 1.0, n), baseline) for n in (1, 2)]
-    expected = [Certainty.SINGLE_RUN, Certainty.INCONCLUSIVE]
-    assert [verdict.certainty for verdict in verdicts] == expected
-
-
-def test_a_lead_is_significant_only_if_it_is_over_every_form_of_a_row():
-    rows = make_steady("sgp", 1.0), make_steady("allreduce", 2.0)
-    configs = summarize(*rows, make_runs("allreduce-bucketed", 3.0))
-    assert decide(configs)[0].lead.significant
-    as_one_row = [
-        replace(x, display_name="all-reduce") if x.trial.is_all_reduce else x
-        for x in configs
-    ]
-    assert not decide(as_one_row)[0].lead.significant
+    record = verdict.record()
+    assert (record["rival"], record["speedup"]) == ("sgp", pytest.approx(1.5))
 
 
 @pytest.mark.parametrize(("runs", "is_needed"), [(5, True), (6, False)])
@@ -79,16 +41,6 @@ def test_the_row_with_the_lowest_loss_is_named_if_all_miss():
     verdict = single_verdict(make_runs("sgp", "missed"), make_runs("dasgd", "missed"))
     assert verdict.sentence.startswith("No algorithm reaches the target")
     assert verdict.sentence.endswith("ends with the lowest loss, 0.600.")
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "outcome"),
-    [("sgp", "allreduce", "win"), ("allreduce", "sgp", "ahead")],
-)
-def test_only_all_reduce_must_beat_every_row_to_win(first, second, outcome):
-    rows = make_steady(first, 1.0), make_steady(second, 2.0)
-    mixed = make_runs("dasgd", *[0.9, 3.0, 3.0] * 4)
-    assert single_verdict(*rows, mixed).result.outcome == outcome
 
 
 @pytest.mark.parametrize(("seconds", "is_slower"), [(2.1, False), (2.4, True)])

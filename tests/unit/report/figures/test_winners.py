@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from dsgd_bench.analysis import winners
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.decision.winner_map import winner_map
 from dsgd_bench.report.figures import winners as winners_figure
 from tests.support.runs.winner_grid import grid_summaries
 
@@ -12,7 +13,7 @@ pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
 def test_figure_labels_every_cell_and_draws_borders():
-    found = winners.winner_map(grid_summaries("allreduce", "adpsgd"))
+    found = winner_map(decide_conditions(grid_summaries("allreduce", "adpsgd")))
     figure: Any = winners_figure.plot_winner_map(found)
     (axes,) = figure.axes
     words = [text.get_text().split("\n")[0] for text in axes.texts]

@@ -3,7 +3,7 @@
 import pytest
 
 from dsgd_bench import report
-from dsgd_bench.analysis.winners import winner_map
+from dsgd_bench.analysis.decision.winner_map import winner_map
 from dsgd_bench.report.tables import winners as winners_table
 from dsgd_bench.report.tables.numbers import TIMES
 from tests.support.runs import synthetic
@@ -22,7 +22,7 @@ def test_report_has_winner_table_and_figure(tmp_path):
     found = report.write_report(tmp_path / "slow")
     assert "slow-winners.png" in {path.name for path in found.files}
     assert f"{winners_table.TITLE}:" in found.terminal(columns=200)
-    table = winners_table.build_table(winner_map(found.studies[0].configs))
+    table = winners_table.build_table(winner_map(found.studies[0].verdicts))
     assert [column.name for column in table.columns] == [
         "slowdown",
         "ranks 4",

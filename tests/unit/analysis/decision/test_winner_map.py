@@ -2,7 +2,8 @@
 
 import pytest
 
-from dsgd_bench.analysis import winners
+from dsgd_bench.analysis.decision.ranking import decide_conditions
+from dsgd_bench.analysis.decision.winner_map import winner_map
 from dsgd_bench.report.tables import winners as winners_table
 from tests.support.runs import synthetic
 from tests.support.runs.winner_grid import grid_summaries
@@ -10,18 +11,23 @@ from tests.support.runs.winner_grid import grid_summaries
 pytestmark = pytest.mark.usefixtures("few_figures_in_module")
 
 
+def map_winners(configs):
+    return winner_map(decide_conditions(configs))
+
+
 @pytest.mark.parametrize("target", [0.5, None])
 def test_asynchronous_algorithm_wins_with_a_straggler(target):
-    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=target))
+    found = map_winners(grid_summaries("allreduce", "adpsgd", target=target))
     assert found.keys == ("ranks", "slowdown.factor")
     assert (found.values(0), found.values(1)) == ([4, 8], [1, 4, 10])
     for (_, factor), cell in found.cells.items():
         assert cell.winner == ("adpsgd" if factor > 1 else "allreduce")
+        assert not cell.is_decided  # by one run
 
 
 def test_speedup_is_the_ratio_of_times_per_epoch():
     """Either all wait for the straggler, or the work is done by 3.1 workers."""
-    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=None))
+    found = map_winners(grid_summaries("allreduce", "adpsgd", target=None))
     own = (
         synthetic.TRANSFER_SECONDS + synthetic.UPDATE_SECONDS + synthetic.OTHER_SECONDS
     )
@@ -31,20 +37,18 @@ def test_speedup_is_the_ratio_of_times_per_epoch():
 
 
 def test_nearest_change_is_the_smallest():
-    found = winners.winner_map(grid_summaries("allreduce", "adpsgd"))
+    found = map_winners(grid_summaries("allreduce", "adpsgd"))
     assert found.nearest_change((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
     assert winners_table.describe_border(found, (4, 10.0))[0].startswith(
         "With 4 ranks and a slow"
     )
     assert found.nearest_change((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
-    alone = winners.winner_map(
-        grid_summaries("allreduce", "adpsgd", factors=(4.0, 10.0))
-    )
+    alone = map_winners(grid_summaries("allreduce", "adpsgd", factors=(4.0, 10.0)))
     assert alone.nearest_change((8, 4.0)) is None
 
 
 def test_no_speedup_if_the_initial_model_meets_the_target():
-    found = winners.winner_map(grid_summaries("allreduce", "adpsgd", target=1e3))
+    found = map_winners(grid_summaries("allreduce", "adpsgd", target=1e3))
     assert {cell.speedup for cell in found.cells.values()} == {None}
 
 
@@ -59,4 +63,4 @@ def test_no_speedup_if_the_initial_model_meets_the_target():
     ids=["one condition", "one algorithm", "another target"],
 )
 def test_other_studies_have_no_map(found):
-    assert winners.winner_map(found) is None
+    assert map_winners(found) is None
