@@ -15,7 +15,6 @@ from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts, TimedRun
 from dsgd_bench.study.experiments import is_workload, read_experiment
 from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.sweep.plan import has_one_batch
-from dsgd_bench.sweep.race import MIN_SEEDS
 from dsgd_bench.sweep.stages import Purpose
 
 STAGE_NAMES = {

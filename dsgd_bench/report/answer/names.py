@@ -16,7 +16,8 @@ MAX_NAMES = 3
 def name_side(config: ConfigSummary, result: Result) -> str:
     """Return the name of a compared row; a sweep's best form is just "all-reduce"."""
     is_baseline = config.trial.is_all_reduce and result.is_over_all_reduce
-    if is_baseline and "protocol" in config.trial.factors:
+    is_form = "protocol" in config.trial.factors and not config.trial.cell.is_ddp_hook
+    if is_baseline and is_form:
         return ALL_REDUCE
     return config.name
 

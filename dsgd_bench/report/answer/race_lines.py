@@ -52,7 +52,8 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
 
 
 def _name_choice(config: ConfigSummary) -> str:
-    return f"the best {names.ALL_REDUCE}" if config.trial.is_all_reduce else config.name
+    is_form = config.trial.is_all_reduce and not config.trial.cell.is_ddp_hook
+    return f"the best {names.ALL_REDUCE}" if is_form else config.name
 
 
 def name_bound(faster_misses: int, slower_misses: int) -> str:
