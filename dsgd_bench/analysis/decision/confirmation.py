@@ -18,6 +18,7 @@ from dsgd_bench.analysis.comparison import (
     share_seeds,
     split_by_condition,
 )
+from dsgd_bench.analysis.decision.estimate import find_record
 from dsgd_bench.analysis.decision.result import Basis, Result, compare_runs
 from dsgd_bench.analysis.winners import median_of_pair, median_seconds, split_sides
 from dsgd_bench.spec.tuning import TOLERANCE
@@ -128,6 +129,9 @@ def _is_displaced(configs: Sequence[ConfigSummary], confirmation: Confirmation) 
             runs = config.group.runs
             is_new = not any(run.trial.id in stored.forms for run in runs)
             seconds, member_seconds = median_of_pair(config, member)
+            # Simulated seeds have chosen the pair over a row that was lucky in its run.
+            if is_new and len(runs) < NEW_SEEDS:
+                is_new = not (find_record(config) and find_record(member))
             if (is_new or len(runs) > NEW_SEEDS) and seconds < member_seconds:
                 return True
     return False

@@ -8,6 +8,7 @@ import pytest
 from dsgd_bench.analysis.decision.estimate import MACHINE_ERROR
 from dsgd_bench.trace.seed_record import SeedRecord
 from tests.support.runs.report_verdicts import make_runs, single_verdict, with_seeds
+from tests.unit.analysis.decision.test_estimated_results import find_factor
 
 
 def estimate(runs):
@@ -26,19 +27,19 @@ def test_the_final_average_counts_on_every_seed():
 def test_the_interval_includes_the_spread_of_the_paired_seeds():
     (run,) = with_seeds(make_runs("sgp", 1.0))
     steady = replace(run, seed_record=SeedRecord((1.0,) * 32))
-    margin = exp(2 * hypot(0.1 / sqrt(31), MACHINE_ERROR, MACHINE_ERROR))
+    margin = find_factor(hypot(0.1 / sqrt(31), MACHINE_ERROR, MACHINE_ERROR))
     assert estimate([steady]).interval == pytest.approx((2 / margin, 2 * margin))
 
 
 def test_repeats_average_the_throughput_and_reduce_its_error():
     result = estimate(with_seeds(make_runs("sgp", 1.0, 1.44)))
     assert result.speedup == pytest.approx(2 / 1.2)
-    assert result.interval[1] == pytest.approx(2 / 1.2 * exp(2 * MACHINE_ERROR))
+    assert result.interval[1] == pytest.approx(2 / 1.2 * find_factor(MACHINE_ERROR))
 
 
 def test_the_throughput_is_per_sample_and_not_per_run():
     result = estimate(with_seeds(make_runs("sgp", 1.2, epochs=1.2), 1.25))
-    assert (result.throughput_ratio, result.sample_ratio) == pytest.approx((2, 1.25))
+    assert result.factors == pytest.approx((2, 1.25))
 
 
 @pytest.mark.parametrize(("errors", "is_withheld"), [(2.99, False), (3.01, True)])

@@ -113,7 +113,7 @@ def test_the_line_the_figure_and_the_field_name_the_same_winner():
         result = verdict.result
         seen.update([result.outcome, result.basis, type(verdict.estimate).__name__])
         seen["other winner"] += bool(
-            result.winner and result.winner is not verdict.winner
+            result.winner and result.winner is not verdict.fastest
         )
         seen["miss"] += result.is_bound
     bases = set(Basis) - {Basis.RACE}  # see test_race_lines

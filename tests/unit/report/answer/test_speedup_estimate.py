@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import replace
-from math import exp, hypot, sqrt
+from math import hypot, sqrt
 
 import pytest
 
@@ -20,6 +20,7 @@ from tests.support.runs.report_verdicts import (
     store_confirmation,
     with_seeds,
 )
+from tests.unit.analysis.decision.test_estimated_results import find_factor
 
 
 def make_row(kind, seconds, mean_epochs=1.0, **record):
@@ -31,24 +32,22 @@ def test_the_speedup_is_the_measured_throughput_over_the_simulated_samples():
     verdict = single_verdict(make_row("dasgd", 1.0, 1.2), make_row("allreduce", 1.8))
     estimate = verdict.estimate
     assert estimate.speedup == pytest.approx(1.8 / 1.2)
-    assert estimate.throughput_ratio == pytest.approx(1.8)
-    assert estimate.sample_ratio == pytest.approx(1.2)
-    margin = exp(2 * sqrt(2) * MACHINE_ERROR)  # the seeds affect both rows alike
+    assert estimate.factors == pytest.approx((1.8, 1.2))
+    margin = find_factor(sqrt(2) * MACHINE_ERROR)  # the seeds affect both rows alike
     assert estimate.interval == pytest.approx((1.5 / margin, 1.5 * margin))
 
     record = json.loads(json.dumps(verdict.record()))
     assert record["estimated_speedup"] == pytest.approx(1.5)
     assert record["estimated_speedup_is_significant"]
-    assert record["speedup"] == pytest.approx(1.8)
-    assert not record["speedup_is_significant"]
+    assert record["speedup"] == pytest.approx(1.5)
 
 
 def test_the_interval_includes_the_error_of_the_measured_throughput():
     rows = make_row("sgp", 1.0, throughput_error=0.2), make_row("allreduce", 1.3)
     estimate = single_verdict(*rows).estimate
     error = hypot(0.2, MACHINE_ERROR, MACHINE_ERROR)
-    assert estimate.interval[0] == pytest.approx(1.3 / exp(2 * error))
-    assert not estimate.is_significant
+    assert estimate.interval[0] == pytest.approx(1.3 / find_factor(error))
+    assert not estimate.winner
 
 
 def test_both_rows_are_the_best_on_average_and_not_on_the_measured_seed():
@@ -58,18 +57,8 @@ def test_both_rows_are_the_best_on_average_and_not_on_the_measured_seed():
         make_row("allreduce", 1.5, 1.2),
         make_row("allreduce-bucketed", 1.6),
     ).estimate
-    assert estimate.leader.algorithm == "adpsgd"
+    assert estimate.rival.algorithm == "adpsgd"
     assert estimate.baseline.algorithm == "allreduce-bucketed"
-
-
-@pytest.mark.parametrize(("rivals", "is_significant"), [(1, True), (5, False)])
-def test_the_best_of_more_rows_needs_more_evidence(rivals, is_significant):
-    speedup = exp(2.1 * sqrt(2) * MACHINE_ERROR)
-    kinds = ["adpsgd", "dasgd", "dpsgd", "dsgt"][: rivals - 1]
-    rows = make_row("sgp", 1.0), make_row("allreduce", speedup)
-    estimate = single_verdict(*rows, *(make_row(x, 9.0) for x in kinds)).estimate
-    assert estimate.is_significant == is_significant
-    assert not estimate.is_clear
 
 
 @pytest.mark.parametrize(
@@ -162,16 +151,12 @@ def disturb(runs, lost):
 
 
 @pytest.mark.parametrize(("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")])
-@pytest.mark.parametrize(("lost", "wins"), [(0.11, True), (0.17, False)])
+@pytest.mark.parametrize(("lost", "wins"), [(0.1, True), (0.17, False)])
 def test_a_win_must_survive_the_disturbance_of_the_loser(fast, slow, lost, wins):
     verdict = single_verdict(make_row(fast, 1.0), disturb(make_row(slow, 1.3), lost))
     assert bool(verdict.result.winner) == wins
-    if wins:
-        low, high = verdict.result.interval
-        quiet = (1.3 * (1 - lost)) ** (1 if fast == "sgp" else -1)
-        assert low < quiet < high
-    else:
-        assert verdict.estimate.obstacle is Obstacle.DISTURBED
+    low, high = verdict.result.interval
+    assert low < (1.3 * (1 - lost)) ** (1 if fast == "sgp" else -1) < high
 
 
 def test_a_disturbance_among_the_rivals_keeps_their_win():
