@@ -103,8 +103,9 @@ def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChang
             before, after = before.at_first_crossing(), after.at_first_crossing()
         to_target = _has_time_to_target(before, after)
         time = censored_time_to_target if to_target else seconds_per_epoch
-        paired = compare_pairs(pair_by_repeat(after.runs, before.runs, time))
-        changes.append(TimeChange(before, after, to_target, paired and paired.ratio))
+        times = pair_by_repeat(after.runs, before.runs, time)
+        paired = compare_pairs(times, comparisons=len(pairs))
+        changes.append(TimeChange(before, after, to_target, paired.ratio if paired else None))
     return changes
 
 

@@ -4,14 +4,15 @@ The first seeds chose a rival and a form of all-reduce, and only new seeds teste
 so the interval is not widened. The folder's `command_record` stores each confirmation.
 
 A confirmation gives the result until both rows have run further repeats, or until a row
-is faster than the pair's member of its own side. That row must have been added later,
-or have more runs than the confirmation.
+is faster than the pair's member of its own side on every shared seed. That row must
+have been added later, or have more runs than the confirmation.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
 
+from dsgd_bench.analysis.aggregation import pair_by_repeat
 from dsgd_bench.analysis.comparison import (
     ConfigSummary,
     select_seeds,
@@ -20,7 +21,7 @@ from dsgd_bench.analysis.comparison import (
 )
 from dsgd_bench.analysis.decision.estimate import find_record
 from dsgd_bench.analysis.decision.result import Basis, Result, compare_runs
-from dsgd_bench.analysis.winners import median_of_pair, median_seconds, split_sides
+from dsgd_bench.analysis.winners import median_seconds, run_seconds, split_sides
 from dsgd_bench.spec.tuning import TOLERANCE
 from dsgd_bench.trace.command_record import ConfirmationRecord, StoredConfirmations
 
@@ -128,11 +129,12 @@ def _is_displaced(configs: Sequence[ConfigSummary], confirmation: Confirmation) 
         for config in side:
             runs = config.group.runs
             is_new = not any(run.trial.id in stored.forms for run in runs)
-            seconds, member_seconds = median_of_pair(config, member)
             # Simulated seeds have chosen the pair over a row that was lucky in its run.
             if is_new and len(runs) < NEW_SEEDS:
                 is_new = not (find_record(config) and find_record(member))
-            if (is_new or len(runs) > NEW_SEEDS) and seconds < member_seconds:
+            times = pair_by_repeat(runs, member.group.runs, run_seconds)
+            is_faster = bool(times) and all(own < other for own, other in times)
+            if is_faster and (is_new or len(runs) > NEW_SEEDS):
                 return True
     return False
 

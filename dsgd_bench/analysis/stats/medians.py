@@ -49,7 +49,7 @@ class Estimate:
         Level of the interval, 0.95; None where there are too few values for one.
     bound : float or None
         Where runs that missed the target make `value` infinite, a finite lower bound on
-        it; where they make a ratio 0, an upper bound. None otherwise, or if unknown.
+        it. For a paired ratio, `value` if only the slower side missed. None otherwise.
     """
 
     value: float

@@ -35,12 +35,16 @@ def describe_finding(columns: Sequence[Column]) -> str:
             f"Use {_name_baseline(close)}{_locate(close, columns)}, because no rival"
             f" could gain more than {gain}."
         )
-    for subject, own in _group_by_leader(ahead).items():
-        # Beside a win, an untested lead of all-reduce is no news.
-        if not has_wins or own[0].verdict.result.rival_leads:
-            place = _locate(own, columns)
-            lead = f"{subject} leads{_describe_lead(own)}{place}"
-            sentences.append(f"{lead}, but that is undecided.")
+    if has_wins:  # beside a win, an untested lead of all-reduce is no news
+        ahead = [column for column in ahead if column.verdict.result.rival_leads]
+    leads = [
+        f"{subject} leads{_describe_lead(own)}{_locate(own, columns)}"
+        for subject, own in _group_by_leader(ahead).items()
+    ]
+    if len(leads) == 1:
+        sentences.append(f"{leads[0]}, but that is undecided.")
+    elif leads:
+        sentences.append(f"{'. '.join(leads)}. These leads are undecided.")
     parts = [
         *race_lines.describe_best_choice(columns),
         *(sentences or [_describe_no_lead(columns)]),

@@ -67,9 +67,14 @@ def state_result(verdict: Verdict, *, has_cause: bool = True) -> str:
     name = name_side if opening else name_subject
     text = f"{opening}{name(sides.faster, result)} {_compare(sides)}"
     text += f" {name_side(sides.slower, result)}"
-    if has_cause and result.leader and (cause := find_cause(sides)):
+    is_clear = result.winner or _exceeds_tolerance(sides.result)
+    if has_cause and result.leader and is_clear and (cause := find_cause(sides)):
         text += f", which {cause}"
     return f"{text}."
+
+
+def _exceeds_tolerance(lead: Result) -> bool:
+    return lead.is_bound or (lead.speedup or inf) >= 1 + TOLERANCE
 
 
 def format_most_gain(results: Sequence[Result]) -> str:
@@ -84,9 +89,9 @@ def _open_comparison(result: Result, sides: Sides) -> str:
         judgement = ""
     elif result.outcome is Outcome.AHEAD:
         judgement = "Undecided: "
-    elif result.rival and result.baseline and result.is_over_all_reduce:
+    elif result.baseline and result.is_over_all_reduce:
         judgement = (
-            f"Use {name_side(result.baseline, result)}, because {result.rival.name}"
+            f"Use {name_side(result.baseline, result)}, because a rival"
             f" could gain at most {format_most_gain([result])}: "
         )
     else:
@@ -109,7 +114,9 @@ def _open_comparison(result: Result, sides: Sides) -> str:
 def _compare(sides: Sides) -> str:
     """Return the words between the two names, such as "is 1.30 times as fast as"."""
     result = sides.result
-    if result.speedup is None:
+    if result.speedup is None or (
+        result.is_bound and result.leader and result.speedup == 1
+    ):
         return "was ahead of"
     ratio = format_ratio(result.speedup)
     if result.interval:
@@ -201,7 +208,7 @@ def list_remarks(verdict: Verdict) -> list[str]:
 
 def _name_close_rivals(result: Result) -> str:
     close = [config for config in result.close_rivals if config is not result.baseline]
-    if not (close and result.rival):
+    if not (close and result.rival and result.leader):
         return ""
     names = [name_subject(close[0], result), *(config.name for config in close[1:])]
     verb = "is" if len(names) == 1 else "are"

@@ -86,12 +86,12 @@ def format_estimate(estimate: Estimate | None) -> str:
     """Format an estimate with its confidence interval: "4.21 [4.15, 4.30]".
 
     With too few runs for an interval, their range is shown in parentheses. A value that
-    is infinite or 0 because of missed targets is shown as a bound: "> 3.00".
+    is infinite because of missed targets is shown as a bound: "> 3.00".
     """
     if estimate is None:
         return MISSING
-    if estimate.bound is not None:
-        return f"{'>' if estimate.value else '<'} {format_number(estimate.bound)}"
+    if estimate.bound is not None and estimate.value == math.inf:
+        return f"> {format_number(estimate.bound)}"
     low, high = format_number(estimate.low), format_number(estimate.high)
     if estimate.confidence is not None:
         return f"{format_number(estimate.value)} [{low}, {high}]"

@@ -23,4 +23,4 @@ def test_a_job_trains_one_probed_form_per_row_and_its_repeats_share_it(dsgd_benc
     trials = [open_trace(path).trial for path in folder.glob("short/*/trace.h5")]
     assert (len(trials), len({repr(trial.algorithm) for trial in trials})) == (4, 2)
     (verdict,) = read_verdicts(folder / "short")
-    assert verdict["winner"]
+    assert verdict["fastest"]

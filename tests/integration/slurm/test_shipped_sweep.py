@@ -65,7 +65,7 @@ def test_the_jobs_of_all_node_counts_end_in_one_table(slurm):
     assert "finished" in slurm.dsgd_bench(*STATUS).stdout
     slurm.dsgd_bench(*REPORT)
     verdicts = read_verdicts(slurm.folder / REPORT[1])
-    assert [verdict["winner"] and verdict["tuned"] for verdict in verdicts] == [
+    assert [verdict["fastest"] and verdict["tuned"] for verdict in verdicts] == [
         True
     ] * 2
 

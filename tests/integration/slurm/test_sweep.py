@@ -51,7 +51,7 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
     run(REPORT)
     page = slurm.folder / REPORT.partition("# writes ")[2]
     assert page.is_file()
-    winners = [verdict["winner"] for verdict in read_verdicts(page.parent)]
+    winners = [verdict["fastest"] for verdict in read_verdicts(page.parent)]
     assert len(winners) == 3, slurm.printed()
     assert all(winners), slurm.printed()
 

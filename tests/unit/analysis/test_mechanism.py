@@ -95,7 +95,7 @@ def test_target_within_initial_phase_cannot_win(tmp_path):
     assert "reached the target within its first period of 25 steps" in "".join(notices)
     assert "reached the target within its warm-up of 200 steps" in "".join(notices)
     (verdict,) = study.verdicts
-    assert verdict.winner.algorithm in ("odsgd, warmup 2", "localsgd, every 2")
+    assert verdict.fastest.algorithm in ("odsgd, warmup 2", "localsgd, every 2")
     assert ", because each was still in its" in verdict.sentence
     unchecked = [
         f for answer in study.answers for f in answer.with_verdict(NOT_CHECKED)

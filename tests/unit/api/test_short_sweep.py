@@ -123,7 +123,7 @@ def test_the_rows_have_their_released_results_and_the_least_time_wins(sweep):
         for name, row in rows.items():
             values = [float(row[column]) for column in COLUMNS]
             assert values == pytest.approx(released[name], rel=2e-3), name
-        assert verdict["winner"] == min(released, key=released.get)
+        assert verdict["fastest"] == min(released, key=released.get)
         assert not verdict["doubts"]
 
 

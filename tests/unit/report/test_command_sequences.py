@@ -134,7 +134,7 @@ def test_no_lead_is_claimed_over_a_worsened_all_reduce(
     simulate(common | {"algorithm.optimizer.lr": second_lr, "algorithm.kind": kind})
     (study,) = read_report(FOLDER).studies
     (verdict,) = study.selected.verdicts
-    assert (study.left_out, verdict.winner.name) == (1, "AD-PSGD")
+    assert (study.left_out, verdict.fastest.name) == (1, "AD-PSGD")
     doubts = ("all-reduce was faster with its earlier settings",) * is_doubted
     assert (verdict.doubts, verdict.beats_all_reduce) == (doubts, not is_doubted)
 

@@ -295,7 +295,7 @@ def test_a_short_budget_of_all_reduce_decides_nothing():
 )
 def test_more_rivals_widen_the_interval(others, winner):
     rows = [make_runs(kind, *[9.0] * 6) for kind in others]
-    rows += make_runs("sgp", *[1.0] * 6), make_runs("allreduce", *[1.05, 1.7] * 3)
+    rows += make_runs("sgp", *[1.0] * 6), make_runs("allreduce", *[1.08, 1.7] * 3)
     verdict = decide(*rows)
     assert verdict.record()["winner"] == winner
     assert (verdict.result.rival.significance.value == "faster") == bool(winner)

@@ -8,7 +8,6 @@ from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import group_runs, trial_info
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.decision.verdict import Certainty
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.config import read_study
 from dsgd_bench.report import Report
@@ -87,8 +86,8 @@ def test_the_finding_precedes_the_times_and_the_results_of_the_largest_size(swee
     text = "\n".join(format_answer(sweep, 80))
     finding, _scaling, times, results, model = text.split("\n\n")[:5]
     assert " ".join(finding.split()) == (
-        "All-reduce was ahead with no slowdown, which may be luck."
-        f" DASGD was ahead with one rank 10{TIMES} slower, which may be luck."
+        "All-reduce leads by a factor of 1.2 with no slowdown. DASGD leads by a factor"
+        f" of 2.0 with one rank 10{TIMES} slower. These leads are undecided."
     )
     assert [" ".join(line.split()) for line in times.splitlines()] == [
         "Seconds to reach loss \N{LESS-THAN OR EQUAL TO} 0.5,"
@@ -100,9 +99,9 @@ def test_the_finding_precedes_the_times_and_the_results_of_the_largest_size(swee
     ]
     assert " ".join(results.split()) == (
         "The results come from measured runs, without any simulation."
-        " no slowdown In one run, all-reduce was 1.20 times as fast as DASGD, which"
+        " no slowdown Undecided: in one run, all-reduce was 1.20 times as fast as DASGD, which"
         " needs 20 % more samples. To decide, use --confirm."
-        f" one rank 10{TIMES} slower In one run, DASGD was 2.00 times as fast as"
+        f" one rank 10{TIMES} slower Undecided: in one run, DASGD was 2.00 times as fast as"
         " bucketed all-reduce, which waited 75 % of the time for rank 0."
         " To decide, use --confirm."
     )
@@ -131,19 +130,11 @@ def test_the_short_notes_give_the_scaling_and_the_next_step(sweep):
     assert "--tune" in note(sweep, "Next")
 
 
-@pytest.mark.parametrize(
-    ("runs", "ratio", "certainty"),
-    [
-        (3, "2.00", "To decide, use --confirm."),
-        (12, "2.00 (2.00 to 2.00)", "This is significant."),
-    ],
-)
-def test_certainty_needs_repeats(runs, ratio, certainty):
-    times = [1.0 + run / 100 for run in range(runs)]
-    slower = make_runs("allreduce", *(2 * time for time in times))
-    text = result_of(answer(make_runs("sgp", *times), slower))
-    assert text.startswith(f"In {runs} runs, SGP was {ratio} times as fast as all-")
-    assert text.endswith(certainty)
+def test_repeats_decide_a_clear_lead():
+    rows = make_runs("sgp", 1.0, 1.1, 1.2), make_runs("allreduce", 2.0, 2.2, 2.4)
+    text = result_of(answer(*rows))
+    assert text.startswith("In 3 runs, SGP was 2.00 (1.82 to 2.20) times as fast as")
+    assert text.endswith("This is significant.")
 
 
 def test_rows_without_a_time_stay_and_say_why():
@@ -214,12 +205,14 @@ def test_a_flat_sweep_at_one_rate_names_the_reference_batch(time, settings, is_f
 
 def test_the_speedup_uses_only_the_seeds_of_both():
     runs = make_runs("sgp", 1.0, 2.0, 2.0), make_runs("allreduce-balanced", 4.0)
-    assert result_of(answer(*runs)).startswith("In one run, SGP was 4.00 times as fast")
+    assert result_of(answer(*runs)).startswith(
+        "Undecided: in one run, SGP was 4.00 times as fast"
+    )
 
 
 @pytest.mark.parametrize(
     ("seconds", "option"),
-    [(0.5, "--confirm"), (2.0, "--confirm"), (1.05, "--estimate")],
+    [(0.5, "--confirm"), (2.0, "--confirm")],
 )
 def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
     rows = make_runs("sgp", seconds), make_runs("allreduce", 1.0)
@@ -227,38 +220,17 @@ def test_a_sweep_is_never_advised_to_repeat_everything(seconds, option):
     assert advice.endswith(option)
 
 
-@pytest.mark.parametrize(
-    ("seconds", "holds"), [(1.0, True), (1.95, False), (3.0, False)]
-)
-def test_a_lead_that_the_new_seeds_take_away_is_named(seconds, holds):
-    pair = make_runs("sgp", 1.0, *[seconds] * 6), make_runs("allreduce", *[2.0] * 7)
-    stored = store_confirmation("sgp", "allreduce")
-    text = note(answer(*pair, make_runs("dasgd", 5.0), stored=stored), "Seeds")
-    assert ("The new seeds did not confirm the speedup of SGP." in text) != holds
-
-
-@pytest.mark.parametrize("faster", ["sgp", "allreduce"])
-@pytest.mark.parametrize("resolution", [0.01, 0.1])
-def test_an_open_lead_whose_interval_excludes_1_has_its_reason(faster, resolution):
-    times = {"sgp": [2.0] * 7, "allreduce": [2.0] * 7, faster: [*[1.0] * 6, 1.95]}
-    pair = (make_runs(x, *times[x], spacing=resolution) for x in times)
-    text = result_of(answer(*pair, stored=store_confirmation("sgp", "allreduce")))
-    assert "(1.03 to 2.00)" in text
-    assert ("within the resolution" in text) == (resolution > 0.05)
-    assert ("This is significant" in text) == (resolution < 0.05)
-
-
 @pytest.mark.parametrize("role", ["", "candidate"])
 def test_only_contenders_get_the_command_for_more_repeats(role):
     option = FormOption(1, OptimizerSpec(), BudgetSpec())
     choice = FormChoice((option,), ("float32",), role=role)
-    pair = make_runs("sgp", *[1.0] * 6, 3.0), make_runs("allreduce", *[2.0] * 7)
+    pair = make_runs("sgp", *[1.0] * 6, 4.0), make_runs("allreduce", *[2.0] * 7)
     rows = [
         change(on_nodes(4, runs, protocol=2), "trial", choice=choice) for runs in pair
     ]
     overview = answer(*rows, stored=store_confirmation("sgp", "allreduce"))
-    assert "run 15 repeats" in result_of(overview)
-    assert note(overview, "Next").endswith("--set=study.repeats=15") == bool(role)
+    assert "run 10 repeats" in result_of(overview)
+    assert note(overview, "Next").endswith("--set=study.repeats=10") == bool(role)
 
 
 def test_the_table_has_only_the_seeds_that_all_rows_share():
@@ -289,22 +261,6 @@ def test_the_next_step_after_an_interrupted_confirmation_completes_it():
     advice = note(answer(*pair, stored=store_confirmation("sgp", "allreduce")), "Next")
     assert advice.startswith("The confirmation of SGP is incomplete.")
     assert advice.endswith("--confirm")
-
-
-@pytest.mark.parametrize("count", range(1, 7))
-def test_without_all_reduce_the_advised_repeats_are_the_fewest_that_decide(count):
-    rivals = ["osgp", "dasgd", "independent", "adpsgd", "dpsgd", "dsgt"][:count]
-
-    def repeat(runs):
-        slower = (make_runs(kind, *[5.0] * runs) for kind in rivals)
-        return make_runs("sgp", *[1.0] * runs), *slower
-
-    advised = int(note(answer(*repeat(1)), "Next").partition("study.repeats=")[2])
-    (fewer,), (enough,) = (
-        decide(summarize(*repeat(n))) for n in (advised - 1, advised)
-    )
-    assert fewer.certainty is Certainty.INCONCLUSIVE
-    assert enough.certainty is Certainty.SIGNIFICANT
 
 
 def test_long_times_are_in_the_unit_of_the_heading():
@@ -454,7 +410,7 @@ def test_the_shipped_sweep_has_one_column_per_algorithm_and_shows_its_best_form(
     assert "* marks our variant" in overview.footnote
     assert len(overview.full_table.cells) == 8
     assert list_lines(overview)[-1].startswith(
-        "large messages | In one run, SGP was 4.00 times as fast as all-reduce"
+        "large messages | Undecided: in one run, SGP was 4.00 times as fast as all-"
     )
     assert "OSGP (16 bits, 2 batches per step)" in overview.notes[-1].text
     trained = note(overview, "Trained")
@@ -567,28 +523,28 @@ def test_a_sweep_with_measured_gradients_says_so():
     ("baseline", "rival", "words"),
     [
         (1.0, 2.0, "all-reduce was 2.00 times as fast as SGP, which computed"),
-        (None, 5.0, "SGP was more than 10.0 times as fast as all-reduce, which missed"),
-        (5.0, None, "all-reduce was more than 10.0 times as fast as SGP, which missed"),
+        (None, 5.0, "SGP was at least 12.0 times as fast as all-reduce, which missed"),
+        (5.0, None, "all-reduce was at least 12.0 times as fast as SGP, which missed"),
         (60.0, None, "all-reduce was ahead of SGP, which missed"),
     ],
 )
 def test_the_faster_side_is_the_subject(baseline, rival, words):
     overview = answer(make_runs("allreduce", baseline), make_runs("sgp", rival))
-    assert result_of(overview).startswith(f"In one run, {words}")
+    assert result_of(overview).startswith(f"Undecided: in one run, {words}")
 
 
 def test_without_all_reduce_the_speedup_is_over_the_runner_up():
     text = result_of(answer(make_runs("dasgd", 3.0), make_runs("sgp", 2.0)))
-    assert text.startswith("In one run, SGP was 1.50 times as fast as DASGD")
+    assert text.startswith("Undecided: in one run, SGP was 1.50 times as fast as DASGD")
 
 
 @pytest.mark.parametrize(
     ("epochs", "words"),
     [
-        (1.0, "SGP is 1.30 (1.21 to 1.40) times as fast as all-reduce, which"),
-        (1.2, "Under 10 % apart: SGP is 1.08 (1.01 to 1.16) times as fast"),
-        (1.28, "Too close to call: SGP is 1.02 (0.95 to 1.09) times as fast"),
-        (1.35, "Too close to call: all-reduce is 1.04 (0.97 to 1.11) times as fast"),
+        (1.0, "SGP is 1.30 (1.15 to 1.47) times as fast as all-reduce, which"),
+        (1.2, "Undecided: SGP is 1.08 (0.96 to 1.22) times as fast"),
+        (1.28, "Use all-reduce, because a rival could gain at most 15 %: SGP is 1.02"),
+        (1.35, "Use all-reduce, because a rival could gain at most 9 %: all-reduce is"),
     ],
 )
 def test_an_estimate_replaces_the_result_but_no_time(epochs, words):
@@ -596,7 +552,7 @@ def test_an_estimate_replaces_the_result_but_no_time(epochs, words):
     overview = answer(with_seeds(rows[0], epochs), with_seeds(rows[1]))
     assert result_of(overview).startswith(words)
     assert "32 simulated seeds" in overview.method
-    assert "--confirm" not in note(overview, "Next")
+    assert ("--confirm" in note(overview, "Next")) == words.startswith("Undecided")
     assert overview.answer_tables[1].cells == answer(*rows).answer_tables[1].cells
 
 
@@ -613,7 +569,9 @@ def test_a_withheld_estimate_gives_its_reason_and_the_next_step(record, words, o
     (run,) = with_seeds(make_runs("sgp", 1.0))
     baseline = with_seeds(make_runs("allreduce", 1.3))
     overview = answer([replace(run, seed_record=record)], baseline)
-    assert result_of(overview).startswith("In one run, SGP was 1.30 times as fast")
+    assert result_of(overview).startswith(
+        "Undecided: in one run, SGP was 1.30 times as fast"
+    )
     assert result_of(overview).endswith(f"To decide, use {option}.")
     assert words in note(overview, "Seeds")
     assert note(overview, "Next").endswith(option)
@@ -656,7 +614,7 @@ def test_a_result_says_what_all_reduce_was_told(balanced, otherwise):
         make_sweep_runs(seconds_of, "study.ranks=4", "axes.slowdowns=['3x']")
     )
     text = result_of(overview).partition(" To decide")[0]
-    assert text.startswith("In one run, all-reduce was")
+    assert text.startswith("Undecided: in one run, all-reduce was")
     assert text.partition("All-reduce was told the slow rank; ")[2] == otherwise
 
 
@@ -693,7 +651,7 @@ def test_a_tie_among_the_forms_of_all_reduce_is_its_lead():
 
     changes = "study.ranks=4", "axes.slowdowns=['3x']"
     lead = answer(make_sweep_runs(seconds_of, *changes)).lead
-    assert lead.startswith("All-reduce was ahead")
+    assert lead.startswith("All-reduce leads")
 
 
 def test_the_cause_tells_the_plain_all_reduce_from_the_winning_one():
@@ -719,5 +677,7 @@ def test_one_condition_has_a_line_for_each_size(seconds, result):
         on_nodes(8, [replace(run, times=times)]),
     )
     small, large = list_lines(overview)
-    assert small.startswith("2 nodes | In one run, SGP was 2.00 times as fast")
+    assert small.startswith(
+        "2 nodes | Undecided: in one run, SGP was 2.00 times as fast"
+    )
     assert large.startswith(f"8 nodes | {result}")

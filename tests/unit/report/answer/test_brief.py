@@ -78,8 +78,8 @@ def test_terminal_shows_winners_then_sorted_table_then_page_path(study, command)
     assert not machine_lines(lines)
     assert max(map(len, lines[:-2])) <= 80
     text = " ".join(" ".join(lines).split())
-    assert text.startswith("SGP was ahead with no slowdown")
-    assert "one rank 10\N{MULTIPLICATION SIGN} slower In one run, AD-PSGD was" in text
+    assert text.startswith("SGP leads by a factor of 1.8 with no slowdown")
+    assert "10\N{MULTIPLICATION SIGN} slower Undecided: in one run, AD-PSGD was" in text
     assert "all-reduce AD-PSGD D-PSGD SGP communication no slowdown" in text
     assert " 1.11 " in text
     assert text.count("untuned") == 1
@@ -167,7 +167,7 @@ def test_competitive_control_is_reported_first_and_once(tmp_path):
     results = Results(tmp_path)
     warning = "This workload does not need communication"
     assert results.warnings[0].startswith(warning)
-    assert [each.winner.algorithm for each in results.verdicts] == ["allreduce"]
+    assert [each.fastest.algorithm for each in results.verdicts] == ["allreduce"]
     for text in (results.report.brief(), results.report.terminal(), repr(results)):
         opening = " ".join(text.split())
         assert "workers that never communicate" in opening

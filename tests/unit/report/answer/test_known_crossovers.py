@@ -31,10 +31,10 @@ def scan(settings, step_seconds, cost, fabric):
 @pytest.mark.parametrize("fabric", ["mpi", "virtual"])
 @pytest.mark.parametrize(
     ("cost", "crossovers"),
-    [(1.0, [[8e9, 16e9]]), (1.13, [[4e9, 8e9]]), (1.14, [[2e9, 4e9]]), (2.0, [])],
+    [(0.98, [[8e9, 16e9]]), (1.1, [[4e9, 8e9]]), (1.14, [[2e9, 4e9]]), (2.0, [])],
 )
 def test_a_rival_wins_on_the_links_where_it_saves_a_tenth(cost, crossovers, fabric):
-    """SGP hides a transfer of 1 Gbit, so it wins if 1 + 1e9 / rate > 1.1 cost."""
+    """SGP hides a transfer of 1 Gbit, and needs a gain of 1.1, or 1.13 on MPI."""
     rates = 1e9, 2e9, 4e9, 8e9, 16e9
     settings = {rate: {"network.inter_node.bandwidth": rate} for rate in rates}
     record = scan(

@@ -67,7 +67,7 @@ def test_the_details_give_the_margin_and_the_causes_of_each_column(sweep):
     columns = [note.text for note in sweep.overview.notes[-6:]]
     assert "AD-PSGD needed 1.60 times as many samples" in columns[0]
     assert columns[-1].startswith(
-        "On 4 nodes with one rank 4\N{MULTIPLICATION SIGN} slower: In one run, DASGD"
+        "On 4 nodes with one rank 4\N{MULTIPLICATION SIGN} slower: Undecided:"
     )
     assert "all-reduce and AD-PSGD waited 50 % of the time for rank 0" in columns[-1]
 
@@ -116,8 +116,8 @@ def test_short_report_fits_its_width(sweep, columns, name):
 @pytest.mark.parametrize(
     ("times", "words"),
     [
-        ((1.0, 1.0), "A tie: "),
-        ((1.0, None), "SGP was more than 50.0 times"),
+        ((1.0, 1.0), "all-reduce was 1.00 times as fast as SGP."),
+        ((1.0, None), "SGP was at least 60.0 times"),
         ((1.0, "diverged"), "all-reduce diverged at an untuned learning rate"),
         ((1.0, "crashed"), "trials of all-reduce failed"),
         ((None, None), "No algorithm reaches the target"),

@@ -141,7 +141,7 @@ def test_without_the_reference_the_margin_is_over_the_runner_up():
 def test_old_and_new_traces_are_not_ranked_together():
     old = make_runs("adpsgd", 1.0, legacy=True)
     mixed = decide(separate_legacy_runs([*make_runs("allreduce", 2.0), *old]))
-    assert [each.certainty for each in mixed] == [Certainty.UNOPPOSED] * 2
+    assert [len(each.configs) for each in mixed] == [1, 1]
     assert ["legacy" in each.sentence for each in mixed] == [False, True]
     all_old = single_verdict(make_runs("allreduce", 2.0, legacy=True), old)
     assert "Do not rely on this: the times use the legacy" in all_old.sentence
@@ -285,5 +285,5 @@ def test_a_narrow_interval_advises_all_reduce_with_the_most_gain():
         make_runs("allreduce", 1.05, 1.05), make_runs("sgp", 1.0, 1.0)
     )
     assert result.sentence.startswith(
-        "Use all-reduce, because SGP could gain at most 16 %: in 2 runs, SGP was 1.05"
+        "Use all-reduce, because a rival could gain at most 16 %: in 2 runs, SGP was"
     )

@@ -93,7 +93,8 @@ def test_shared_cores_must_not_explain_a_lead(seconds, warns):
     spans = {"compute": 0.8, "update": 0.2}
     winner = share_cores("sgp", 2.0, steady_seconds={"compute": 1.0})
     loser = share_cores("allreduce", seconds, steady_seconds=spans)
-    assert bool(warn("oversubscribed", winner, loser)) == warns
+    again = change(winner, "trial", repeat=1), change(loser, "trial", repeat=1)
+    assert bool(warn("oversubscribed", winner, loser, *again)) == warns
 
 
 def test_a_throttled_transfer_needs_no_core():
