@@ -105,7 +105,9 @@ def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChang
         time = censored_time_to_target if to_target else seconds_per_epoch
         times = pair_by_repeat(after.runs, before.runs, time)
         paired = compare_pairs(times, comparisons=len(pairs))
-        changes.append(TimeChange(before, after, to_target, paired.ratio if paired else None))
+        changes.append(
+            TimeChange(before, after, to_target, paired.ratio if paired else None)
+        )
     return changes
 
 

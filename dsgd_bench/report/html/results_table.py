@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.verdict import Verdict
+from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables import table as tables_table
@@ -119,6 +119,8 @@ def _badge(config: ConfigSummary, verdict: Verdict) -> str:
         return "tied"
     if config is verdict.winner:
         return "tied" if verdict.tied else "winner"
+    if verdict.certainty is Certainty.SINGLE_RUN:
+        return "fastest" if config is verdict.result.leader else ""
     return "close" if any(config is row for row in verdict.close) else ""
 
 

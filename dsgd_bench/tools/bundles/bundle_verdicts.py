@@ -20,11 +20,11 @@ VERDICT_FIELDS = frozenset({
     "against_reference", "more_accurate", "told", "more_repeats",
     "standing", "validity", "validity_reason",
     "hours_to_target", "sample_factor", "useful_samples_per_second", "efficiency",
-    "accumulation", "global_batch", "derived", "model_slowdown",
+    "accumulation", "global_batch", "derived", "model_slowdown", "own_slowdown",
 })  # fmt: skip
 """Columns of ``summary.csv`` and keys of ``summary.json``, without their intervals."""
 
-VERDICT_PHRASES = (SPEEDUP_HEADER, "sample factor", "predicted")
+VERDICT_PHRASES = (SPEEDUP_HEADER, "sample factor", "predicted", "measured")
 """Parts of the headers that these fields have in the pages."""
 
 _INTERVAL_SUFFIX = re.compile(r"_(low|high|confidence|bound|crossing)$")

@@ -92,7 +92,7 @@ const unclipped = (element) => {
 const winners = () => [...page.querySelectorAll(".lines a")].map(
   (link) => [unclipped(link), link.hash]);
 const leaders = () => [...page.querySelectorAll(
-  "tr[data-badge=fastest], tr[data-badge=tied], tr[data-badge=close]"
+  "tr[data-badge]:not([data-badge=control])"
 )].map((row) => [".algorithm", ".result"].map((c) => unclipped(row.querySelector(c))));
 """
 
@@ -340,7 +340,7 @@ def test_long_names_do_not_push_the_winner_off_a_phone(visit, folder, target):
         + """
         return [leaders(), winners(),
           unclipped(page.querySelector("h1 + section h2, h1 + p")),
-          [...page.querySelectorAll("tr[data-badge=fastest] .algorithm")].map(
+          [...page.querySelectorAll("tr[data-badge=winner] .algorithm")].map(
             (cell) => view.getComputedStyle(cell, "::before").content),
           page.documentElement.scrollWidth];""",
         390,

@@ -99,10 +99,10 @@ def test_the_finding_precedes_the_times_and_the_results_of_the_largest_size(swee
     ]
     assert " ".join(results.split()) == (
         "The results come from measured runs, without any simulation."
-        " no slowdown Undecided: in one run, all-reduce was 1.20 times as fast as DASGD, which"
-        " needs 20 % more samples. To decide, use --confirm."
-        f" one rank 10{TIMES} slower Undecided: in one run, DASGD was 2.00 times as fast as"
-        " bucketed all-reduce, which waited 75 % of the time for rank 0."
+        " no slowdown Undecided: in one run, all-reduce was 1.20 times as fast as"
+        " DASGD, which needs 20 % more samples. To decide, use --confirm."
+        f" one rank 10{TIMES} slower Undecided: in one run, DASGD was 2.00 times"
+        " as fast as bucketed all-reduce, which waited 75 % of the time for rank 0."
         " To decide, use --confirm."
     )
     assert "untuned, and the target took 1.00 to 1.20 passes" in " ".join(model.split())

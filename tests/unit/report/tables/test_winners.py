@@ -3,6 +3,7 @@
 import pytest
 
 from dsgd_bench import report
+from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.decision.winner_map import winner_map
 from dsgd_bench.report.tables import winners as winners_table
 from dsgd_bench.report.tables.numbers import TIMES
@@ -22,7 +23,8 @@ def test_report_has_winner_table_and_figure(tmp_path):
     found = report.write_report(tmp_path / "slow")
     assert "slow-winners.png" in {path.name for path in found.files}
     assert f"{winners_table.TITLE}:" in found.terminal(columns=200)
-    table = winners_table.build_table(winner_map(found.studies[0].verdicts))
+    verdicts = decide_conditions(found.studies[0].configs)  # without verification
+    table = winners_table.build_table(winner_map(verdicts))
     assert [column.name for column in table.columns] == [
         "slowdown",
         "ranks 4",
@@ -31,5 +33,5 @@ def test_report_has_winner_table_and_figure(tmp_path):
     assert [row[0] for row in table.cells] == [
         f"{factor} {TIMES}" for factor in (10, 4, 1)
     ]
-    assert table.cells[-1][1:] == (f"allreduce 1 {TIMES}",) * 2
+    assert table.cells[-1][1:] == (f"allreduce 1 {TIMES}?",) * 2
     assert all(cell.startswith("adpsgd ") for cell in table.cells[0][1:])
