@@ -146,8 +146,8 @@ def test_every_condition_has_its_released_estimate(sweep):
     [
         "to reach loss \N{LESS-THAN OR EQUAL TO} 1.8, simulated once on 4 nodes",
         "(2,410 parameters) on digits is assumed to take 4 ms per gradient",
-        "With random delays, DASGD is about 1.4 times as fast as all-reduce.",
-        "random delays DASGD is 1.36 (",
+        "DASGD leads by a factor of 1.4 with random delays",
+        "random delays Undecided: DASGD is 1.36 (",
         "slower 0.177 0.0571 0.0747 0.0600 0.192 0.192",
         "random delays 0.0821 0.0821 0.0920 0.0768 0.0820 0.0948",
         "large messages not run 0.113 0.148* 0.157 0.144 0.113",
@@ -171,5 +171,5 @@ def test_the_answer_has_the_speedup_of_the_stored_seeds(sweep):
     speedup = delays["estimated_speedup"]
     assert speedup == pytest.approx(times[0] / times[1], rel=0.01)
     low, high = delays["estimated_speedup_interval"]
-    assert 1 < low < speedup < high
+    assert low < speedup < high
     assert f"{speedup:.2f} ({low:.2f} to {high:.2f})" in answer

@@ -97,7 +97,7 @@ def check_study(rng, basis):
     assert (verdict.winner and verdict.winner.algorithm) == winner
     assert (verdict.result.outcome, verdict.result.rival.algorithm) == (outcome, rival)
 
-    (summary,) = json.loads(summary_files.to_json([study]))["studies"]
+    (summary,) = json.loads(summary_files.to_json([study], ""))["studies"]
     (record,) = summary["winners"]
     assert record["winner"] == record["result"]["winner"] == winner
     assert record["result"]["speedup"] == pytest.approx(speedup)
