@@ -75,7 +75,7 @@ def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
 def _list_compared(column: Column) -> list[ConfigSummary]:
     """Return the row that a result advises, and then its other compared rows."""
     result = column.verdict.result
-    first = result.leader or result.baseline or column.verdict.winner
+    first = result.advised or result.baseline or column.verdict.fastest
     if first is None:
         return []
     if result.plain and _advises_plain_ddp(result, result.plain):

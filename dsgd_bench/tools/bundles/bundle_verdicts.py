@@ -24,7 +24,7 @@ VERDICT_FIELDS = frozenset({
 })  # fmt: skip
 """Columns of ``summary.csv`` and keys of ``summary.json``, without their intervals."""
 
-VERDICT_PHRASES = (SPEEDUP_HEADER, "sample factor", "predicted", "measured")
+VERDICT_PHRASES = (SPEEDUP_HEADER, "sample factor", "predicted")
 """Parts of the headers that these fields have in the pages."""
 
 _INTERVAL_SUFFIX = re.compile(r"_(low|high|confidence|bound|crossing)$")
@@ -34,7 +34,8 @@ def is_verdict(name: str) -> bool:
     """Return whether a key, or a header with its unit, names an interpretation."""
     field = _INTERVAL_SUFFIX.sub("", name.partition(" ")[0])
     is_in_page = any(phrase in name for phrase in VERDICT_PHRASES)
-    return field in VERDICT_FIELDS or is_in_page
+    is_own_slowdown = name.startswith("slowdown") and "measured" in name
+    return field in VERDICT_FIELDS or is_in_page or is_own_slowdown
 
 
 def restore_order(report: Report, stored_studies: Any) -> Report:

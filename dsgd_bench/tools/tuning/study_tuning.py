@@ -37,7 +37,7 @@ SUFFIX = "-tuned"
 """Appended to the name of a study to form the default name of the tuned study."""
 
 REPEATS = 6
-"""Repeats if the study does not set them: the fewest that can be significant."""
+"""Repeats if the study does not set them: enough to decide a clear lead."""
 
 TARGET_AT = 0.5
 """Default of ``tune.target_at`` for a study without a target."""

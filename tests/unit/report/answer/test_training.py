@@ -214,7 +214,7 @@ def test_the_settings_name_the_form():
     form = SGP | {"communication_dtype": "bfloat16", "compute": {"accumulation": 2}}
     changes = {"study.ranks_per_worker": 2, "optimizer.kind": "sgd"}
     verdict = decide(form, ALL_REDUCE, changes=changes | {"optimizer.momentum": 0.5})
-    assert training.describe_settings(verdict.winner) == (
+    assert training.describe_settings(verdict.fastest) == (
         "OSGP, bfloat16 messages, 2 ranks per worker, batch 5 per rank, "
         "2 batches per step, learning rate 0.01, momentum 0.5"
     )
