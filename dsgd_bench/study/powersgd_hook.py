@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec import structs
 
-from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
+from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE, POWERSGD
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
@@ -13,8 +13,6 @@ from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
 from dsgd_bench.spec import own_batch
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 from dsgd_bench.study import problem_cache
-
-KIND = "powersgd"
 
 EARLIEST_START = 2
 """The hook compresses only after DDP has formed its buckets, in two plain steps."""
@@ -25,7 +23,7 @@ def list_hooks(condition: Sequence[Trial]) -> list[Trial]:
 
     A study that names PowerSGD itself compares it with all-reduce, as a rival.
     """
-    if any(trial.algorithm.kind == KIND for trial in condition):
+    if any(trial.algorithm.kind == POWERSGD for trial in condition):
         return []
     hooks = {}
     for trial in condition:
@@ -36,7 +34,7 @@ def list_hooks(condition: Sequence[Trial]) -> list[Trial]:
 
 
 def _with_hook(trial: Trial) -> Trial:
-    algorithm = ALGORITHMS[KIND]
+    algorithm = ALGORITHMS[POWERSGD]
     settings: dict[str, Any] = {key: x for key, (_, x) in algorithm.settings.items()}
     settings["start"] = EARLIEST_START
     for key, value in trial.algorithm.settings.items():
@@ -44,12 +42,12 @@ def _with_hook(trial: Trial) -> Trial:
             settings[key] = value
     cell = structs.replace(
         trial.cell,
-        row=KIND,
+        row=POWERSGD,
         addition=trial.cell.addition or "form",
         is_wide=False,
         is_ddp_hook=True,
     )
-    spec = AlgorithmSpec(KIND, settings, algorithm.rule)
+    spec = AlgorithmSpec(POWERSGD, settings, algorithm.rule)
     return structs.replace(trial, algorithm=spec, cell=cell)
 
 

@@ -52,6 +52,16 @@ def test_a_workload_is_repeated_only_if_its_code_met_the_fault(optimizer, code, 
     assert fault in found if fault else not found
 
 
+@pytest.mark.parametrize(
+    ("device", "earlier", "is_slow"),
+    [("cuda", 4, True), ("cpu", 4, False), ("cuda", 5, False)],
+)
+def test_powersgd_on_a_gpu_was_slow_up_to_0_13(device, earlier, is_slow):
+    settings = {"compute.device": device}
+    run, *_ = measured("powersgd", settings, 1, {revision.KEY: earlier})
+    assert ("PowerSGD" in corrections.find_repaired_fault(run, ())) == is_slow
+
+
 @pytest.mark.parametrize(("trace_format", "is_wrong"), [(16, True), (17, False)])
 def test_batch_norm_of_simulated_groups_was_wrong_before_0_13(trace_format, is_wrong):
     settings = {"problem.batch_norm": True}
