@@ -14,6 +14,7 @@ from dsgd_bench.algorithms import (
     BALANCED,
     BASELINE,
     OVERLAPPED_BASELINE,
+    POWERSGD,
     support,
 )
 from dsgd_bench.algorithms.base import Algorithm
@@ -71,7 +72,7 @@ def format_comment(text: str) -> list[str]:
 
 def format_hook(form: Form) -> list[str]:
     """Return the lines that give DDP the messages of a form of all-reduce, if any."""
-    if form.kind == "powersgd":
+    if form.kind == POWERSGD:
         # The hook starts all-reduces in callbacks, so the ranks may disagree on their
         # order if two buckets are in flight.
         arguments = [

@@ -28,7 +28,8 @@ from dsgd_bench.spec.trial import (
     Study,
     Trial,
 )
-from dsgd_bench.study import plan, powersgd_hook, problem_cache, requested_gpus
+from dsgd_bench.study import plan, problem_cache, requested_gpus
+from dsgd_bench.sweep import powersgd_hook
 from dsgd_bench.sweep.experiment import (
     ROW_KEYS,
     Experiment,
@@ -127,7 +128,9 @@ def _with_ddp(experiment: Experiment) -> Experiment:
         has_race = is_largest or experiment.races_all_sizes
         raced += _with_plain_ddp(members) if has_race else members
         if experiment.races_all_sizes:
-            hooks += powersgd_hook.list_hooks(members)
+            hooks += powersgd_hook.list_hooks(
+                members, lambda trial: problem_cache.outline_problem(trial).shapes
+            )
     return replace(experiment, candidates=tuple(raced), hooks=tuple(hooks))
 
 

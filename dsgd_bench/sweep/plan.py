@@ -6,7 +6,7 @@ from msgspec import structs
 
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.sweep import contest, pilot, probes, repeats, selection
+from dsgd_bench.sweep import contest, pilot, powersgd_hook, probes, repeats, selection
 from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.sweep.forms import Form, group_by
 from dsgd_bench.sweep.race import move_rate
@@ -96,7 +96,7 @@ def _decide(
         and has_both_sides
     ):
         calibration = calibrations[index]
-        hooks, crashed = yield from probes.predict_hooks(
+        hooks, crashed = yield from powersgd_hook.predict_hooks(
             forms, experiment, calibrations
         )
         entries = yield from contest.race_condition(

@@ -7,7 +7,6 @@ until it is one that was measured. All slowdowns, targets and seeds share a prob
 
 import math
 from collections.abc import Sequence
-from statistics import median
 from typing import NamedTuple
 
 from msgspec import structs
@@ -46,9 +45,6 @@ from dsgd_bench.sweep.step_prediction import predict_step
 
 PROBE_LR = 1e-4
 
-MIN_HOOK_RATIO = 4
-"""PowerSGD can win once a transfer in 16 bits takes more than so many gradients."""
-
 
 class Probed(NamedTuple):
     """Each accumulation in its faster number format, and the rivals that crash."""
@@ -80,24 +76,6 @@ def predict_forms(
         probed.forms.extend(forms)
         probed.omitted.extend(omitted)
     return probed
-
-
-def predict_hooks(
-    forms: Sequence[Form], experiment: Experiment, calibrations: Sequence[Calibration]
-) -> Stage[Probed]:
-    """Probe the PowerSGD hook in the condition of some forms, if its links are slow."""
-    flat = [form for form in forms if not form.trial.cell.is_per_node]
-    # Neither all-reduce nor a parameter server times an all-reduce on its own.
-    ratios = [form.transfer_ratio for form in flat if form.transfer_ratio]
-    ratio = median(ratios) if ratios else max(form.exposed_ratio for form in flat)
-    dtype, condition = flat[0].trial.problem.dtype, flat[0].condition
-    ratio *= communication.sent_fraction({communication.KEY: "bfloat16"}, dtype)
-    if ratio <= MIN_HOOK_RATIO:
-        return Probed([], [])
-    hooks = [
-        x for x in experiment.hooks if experiment.identify_condition(x) == condition
-    ]
-    return (yield from predict_forms(hooks, experiment, calibrations))
 
 
 def _with_written_budget(family: Sequence[Trial]) -> Sequence[Trial]:

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd_bench.arrays.rng import generator
 from dsgd_bench.fabric.virtual.fabric import World
-from dsgd_bench.study.powersgd_hook import EARLIEST_START
+from dsgd_bench.sweep.powersgd_hook import EARLIEST_START
 from dsgd_bench.testing.harness import (
     ScriptedProblem,
     initial_model,
