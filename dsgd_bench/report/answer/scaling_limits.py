@@ -20,7 +20,7 @@ RULE = "twice the {}s are less than 1.4 times as fast"
 
 def _list_evidence(points: Sequence[Point]) -> list[Point]:
     """Return the points without crashes, and without runs that a race cut short."""
-    evidence = []
+    evidence: list[Point] = []
     for point in points:
         config = point.config
         is_miss = describe_outcome(config) != FAILED and not config.group.is_raced
