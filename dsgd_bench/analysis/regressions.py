@@ -19,7 +19,7 @@ from dsgd_bench.analysis.aggregation import (
 from dsgd_bench.analysis.legacy_runs import lacks_sustained_time
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.stats.paired import compare_pairs
+from dsgd_bench.analysis.stats.paired import PairedComparison, compare_pairs
 from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.host.provenance_lookup import find_value
 
@@ -57,11 +57,9 @@ class TimeChange:
     @property
     def significance(self) -> Significance:
         """The verdict on the later runs: whether the ratio's interval excludes 1."""
-        if self.ratio is None or self.ratio.confidence is None:
+        if self.ratio is None:
             return Significance.INCONCLUSIVE
-        if self.ratio.low > 1:
-            return Significance.SLOWER
-        return Significance.FASTER if self.ratio.high < 1 else Significance.INCONCLUSIVE
+        return PairedComparison(self.ratio).significance
 
     def is_regression(self, tolerance: float) -> bool:
         """Return whether the whole interval exceeds 1 by more than a fraction."""

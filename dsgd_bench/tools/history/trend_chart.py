@@ -66,7 +66,7 @@ def _draw_panel(axes: "Axes", entries: Sequence[HistoryEntry]) -> None:
     points = np.array([days, medians, below, above])
     for is_first in sorted(set(earlier)):  # no line joins the two kinds of time
         x, y, *errors = points[:, np.equal(earlier, is_first)]
-        line, label = ("o:", "first crossing") if is_first else ("o-", "")
+        line, label = ("s:", "first crossing") if is_first else ("o-", "")
         axes.errorbar(x, y, yerr=errors, fmt=line, color=blue, capsize=3, label=label)
     if any(earlier):
         axes.legend(loc="lower left")

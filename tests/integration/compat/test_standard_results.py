@@ -132,7 +132,8 @@ def test_stored_trials_keep_their_ids_after_their_data_have_moved(
 @pytest.mark.parametrize("name", ["simulated", "measured"])
 def test_an_archive_of_schema_2_shows_the_throughput(name, capsys):
     assert dispatch.main(["compare", f"{name}.db", FOLDERS[name]]) == 0
-    lines = [line.split() for line in capsys.readouterr().out.splitlines()]
+    text = capsys.readouterr().out.replace("[1.00, 1.00]", "")
+    lines = [line.split() for line in text.splitlines()]
     rows = [line for line in lines if line[1:2] == ["undisturbed"]]
     assert rows
     assert all(float(row[-4]) == float(row[-3]) > 0 for row in rows)
