@@ -58,14 +58,17 @@ class RowTime(NamedTuple):
 
 @dataclass(frozen=True)
 class PlainGain:
-    """The speedup of a race's `best` row over plain DDP, on the seeds that both have.
+    """The speedup of a race's `best` row over plain DDP.
 
-    It `is_bound` if either row missed the target on one of them.
+    The best all-reduce has the `all_reduce_speedup` on plain DDP's few `seeds`. A
+    rival's `speedup` is that times the race's, so that the two cannot contradict each
+    other. It `is_bound` if one of these runs missed the target.
     """
 
     plain: ConfigSummary
     best: ConfigSummary
     speedup: float
+    all_reduce_speedup: float
     seeds: int
     is_bound: bool
 
@@ -140,6 +143,14 @@ class Result:
         if self.outcome is not Outcome.TOO_CLOSE:
             return self.leader
         return self.baseline if self.is_over_all_reduce else self.rival
+
+    @property
+    def keeps_plain_ddp(self) -> bool:
+        """Whether a race has found nothing that is clearly faster than plain DDP."""
+        if self.plain is None:
+            return False
+        is_undecided = self.baseline is self.plain.plain and not self.winner
+        return is_undecided or round(self.plain.speedup, 1) <= 1
 
     @property
     def is_bound(self) -> bool:

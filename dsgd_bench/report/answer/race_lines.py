@@ -23,10 +23,9 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
         result = column.verdict.result
         if (gain := result.plain) is None:
             continue
-        is_undecided = result.baseline is gain.plain and not result.winner
         if gain.best is gain.plain:
             best.append(column)
-        elif is_undecided or round(gain.speedup, 1) <= 1:
+        elif result.keeps_plain_ddp:
             level.append(column)
         else:
             gaining.append(column)
@@ -68,15 +67,17 @@ def _hedge(gain: PlainGain) -> str:
 
 
 def describe_plain_gain(result: Result) -> str:
-    """Return the figure behind `describe_best_choice`, with its seeds."""
+    """Return the best all-reduce's speedup over plain DDP, with its seeds."""
     gain = result.plain
     if gain is None or gain.best is gain.plain or gain.plain is result.baseline:
         return ""
-    ratio = format_ratio(gain.speedup)
-    if gain.is_bound:
-        ratio = f"{_hedge(gain) or 'about'} {ratio}"
+    all_reduce = result.baseline or gain.best
+    ratio = format_ratio(gain.all_reduce_speedup)
+    misses = all_reduce.group.misses, gain.plain.group.misses
+    if any(misses):
+        ratio = f"{name_bound(*misses) or 'about'} {ratio}"
     return (
-        f"On {pluralize(gain.seeds, 'seed')}, {_name_choice(gain.best)} was {ratio}"
+        f"On {pluralize(gain.seeds, 'seed')}, {_name_choice(all_reduce)} was {ratio}"
         f" times as fast as {PLAIN_DDP}."
     )
 

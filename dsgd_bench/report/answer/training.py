@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Outcome, PlainGain, Result
+from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.winners import list_contenders, median_seconds
 from dsgd_bench.config.training_call import format_comment
@@ -78,15 +78,10 @@ def _list_compared(column: Column) -> list[ConfigSummary]:
     first = result.advised or result.baseline or column.verdict.fastest
     if first is None:
         return []
-    if result.plain and _advises_plain_ddp(result, result.plain):
+    if result.plain and result.keeps_plain_ddp:
         first = result.plain.plain
     sides = [x for x in (result.rival, result.baseline) if x and x is not first]
     return [first, *(x for x in sides if median_seconds(x) < inf)]
-
-
-def _advises_plain_ddp(result: Result, gain: PlainGain) -> bool:
-    is_undecided = result.baseline is gain.plain and not result.winner
-    return is_undecided or round(gain.speedup, 1) <= 1
 
 
 def _format_row(config: ConfigSummary, column: Column) -> list[str]:

@@ -72,8 +72,20 @@ def test_the_answer_opens_with_plain_ddp_and_names_only_the_tested_rival():
         "DASGD": [">50.0†"],
         "SGP": ["11.5"],
     }
-    assert "On 2 seeds, SGP was 4.00 times as fast as plain DDP." in result_of(overview)
+    gain = "On 2 seeds, the best all-reduce was 2.00 times as fast as plain DDP."
+    assert gain in result_of(overview)
     assert not note(overview, "Next")
+
+
+def test_two_lucky_seeds_give_a_rival_no_gain_over_plain_ddp():
+    result = single_verdict(
+        race_runs("sgp", "leader", 10.0, 11.0, 59.0, 41.0),
+        race_runs("allreduce", "leader", *BASELINE),
+        race_runs("allreduce-bucketed", "challenger", 20.0, 22.0, is_plain_ddp=True),
+    ).result
+    assert result.advised is result.rival
+    assert result.plain.speedup == pytest.approx(result.speedup)
+    assert result.keeps_plain_ddp
 
 
 def test_plain_ddp_can_be_the_best_choice():
