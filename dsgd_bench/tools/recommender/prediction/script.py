@@ -70,7 +70,7 @@ def key_lines(plan: Plan, ddp_batch: int = 0) -> list[str]:
 def _list_differences(plan: Plan, ddp_batch: int) -> list[str]:
     """Return the comments on clipping, and on checkpoints of an unsharded model."""
     method, rule = plan.method, _find_rule(plan.method)
-    lines = []
+    lines: list[str] = []
     if not plan.layout.is_sharded:
         lines += training_call.DIFFERENCES_FROM_DDP
     if _optimizer_clips(method):
