@@ -7,8 +7,10 @@ from typing import Literal
 
 from msgspec import structs
 
+from dsgd_bench.analysis import stand_in
 from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
-from dsgd_bench.config.cells import forms, requests, throttle
+from dsgd_bench.config.cells import forms, requests, scaling, throttle
+from dsgd_bench.config.overrides.model_options import DILUTED
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.workload_settings import names_workload
 from dsgd_bench.host import environment
@@ -25,9 +27,9 @@ from dsgd_bench.study import (
     optimizer_fit,
     problem_cache,
     requested_gpus,
-    scaling_fit,
     size_fit,
 )
+from dsgd_bench.study.reuse import earlier_sizes
 
 
 @dataclass(frozen=True)
@@ -103,7 +105,7 @@ def prepare_study(
     if fits_hardware:
         study = _keep_contenders_size(study)
     if _varies_nodes(study, site):
-        study = scaling_fit.load_all_sizes(study)
+        study = scaling.load_all_sizes(study)
     study = _fit_to_problem(study, site)
     if is_measured:
         study = requested_gpus.use_job_gpus(study, machine)
@@ -122,18 +124,27 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
 def _fit_critical_batch(study: Study, site: Site) -> Study:
     if site.nodes_of == "network" and nodes.is_sized_by_nodes(study):
         study = networks.with_nodes_of(study, site.profile)
-    fitted = scaling_fit.with_critical_batch(study)
+    fitted = scaling.with_critical_batch(study)
     if fitted is not study:
-        _announce(scaling_fit.ASSUMPTION)
-    elif note := scaling_fit.describe_written(study):
+        _announce(scaling.ASSUMPTION)
+    elif note := _describe_critical_batch(study):
         _announce(note)
     if site.results and not environment.launcher_rank():
         folder, is_simulated = site.results / study.name, site.nodes_of == "network"
-        if note := scaling_fit.describe_earlier_sizes(
-            fitted, folder, is_simulated=is_simulated
-        ):
+        if note := earlier_sizes.describe(fitted, folder, is_simulated=is_simulated):
             _announce(note)
     return fitted
+
+
+def _describe_critical_batch(study: Study) -> str:
+    """Return how a written critical batch was read, since its unit is easily wrong."""
+    diluted = {}
+    for trial in study.trials:
+        if trial.problem.kind == DILUTED:
+            diluted[repr(trial.problem)] = trial
+    if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
+        return f"digits stand in for {batches}; both must be in samples, or in tokens"
+    return ""
 
 
 def _varies_nodes(study: Study, site: Site) -> bool:

@@ -5,17 +5,14 @@ default model gets a real model's critical batch, or it would stop scaling by it
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
 
-from dsgd_bench.analysis import stand_in
-from dsgd_bench.config import read_study, sweep, tuned
+from dsgd_bench.config import sweep, tuned
 from dsgd_bench.config.cells import conditions, forms, protocols, resolve
 from dsgd_bench.config.overrides import model_options
-from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.config.study import read_study
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import join_names
-from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.trace import command_record
+from dsgd_bench.spec.trial import Study
 
 MAX_PLAIN_RANKS = 16
 """The most ranks on which all-reduce needs about its least samples of the digits."""
@@ -79,60 +76,6 @@ def _list_written(study: Study) -> Iterator[str]:
         yield "target"
     if any(trial.origins["budget"] == "written" for trial in trials):
         yield "budget"
-
-
-def describe_written(study: Study) -> str:
-    """Return how a written critical batch was read, since its unit is easily wrong."""
-    diluted = {}
-    for trial in study.trials:
-        if trial.problem.kind == model_options.DILUTED:
-            diluted[repr(trial.problem)] = trial
-    if batches := stand_in.name_critical_batches(x.flat() for x in diluted.values()):
-        return f"digits stand in for {batches}; both must be in samples, or in tokens"
-    return ""
-
-
-def describe_earlier_sizes(study: Study, folder: Path, *, is_simulated: bool) -> str:
-    """Return the effect on a folder's trials if a sweep crosses `MAX_PLAIN_RANKS`."""
-    kind = _name_default_model(study.trials[0])
-    earlier: list[Trial] = []
-    with suppress(TraceError):  # recording the command reports a damaged file
-        for command in command_record.read(folder) if kind else ():
-            if command.is_simulated == is_simulated:
-                earlier += command.list_trials()
-    if not earlier or _name_default_model(earlier[-1]) in ("", kind):
-        return ""
-    sizes: dict[str, set[int]] = {"plain": set(), "diluted": set(), "": set()}
-    for trial in earlier:
-        sizes[_name_default_model(trial)].add(trial.mpi_ranks)
-    if kind == "plain":
-        return (
-            f"the answer will leave out the folder's trials on "
-            f"{_join_sizes(sizes['diluted'])}, which have another critical batch: to "
-            f"extend them, add {OPTIONS}"
-        )
-    own = {trial.mpi_ranks for trial in study.trials}
-    clauses = []
-    if repeated := (sizes["plain"] & own) - sizes["diluted"]:
-        clauses.append(f"those on {_join_sizes(repeated)} run again")
-    if dropped := sizes["plain"] - own - sizes["diluted"]:
-        clauses.append(f"the answer lacks {_join_sizes(dropped)} unless you list them")
-    subject = "the folder's trials have no such critical batch"
-    return f"{subject}, so {', and '.join(clauses)}" if clauses else ""
-
-
-def _name_default_model(trial: Trial) -> str:
-    """Return "plain" or "diluted" for the two default models, and otherwise ""."""
-    settings = trial.problem.settings
-    if trial.protocol == protocols.DILUTED.version:
-        batches = settings["critical_batch"], settings["model_batch"]
-        return "diluted" if batches == (CRITICAL_BATCH, MODEL_BATCH) else ""
-    has_digits = settings.get("data") == "digits" and not settings.get("file")
-    return "plain" if trial.protocol and has_digits else ""
-
-
-def _join_sizes(sizes: set[int]) -> str:
-    return f"{join_names([str(size) for size in sorted(sizes)])} ranks"
 
 
 def load_all_sizes(study: Study) -> Study:
