@@ -8,13 +8,10 @@ from typing import Any
 
 from dsgd_bench.analysis.labels import PARAMETERS_KEY
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.config.cells.protocols import DILUTED, find_version
+from dsgd_bench.config.cells.protocols import DILUTED
 from dsgd_bench.io.phrases import join_names
 
 Settings = Mapping[str, Any]
-
-MAX_PLAIN_RANKS = 16
-"""The most ranks on which all-reduce needs about its least samples of the digits."""
 
 SAMPLE_FACTOR = 1.3
 """The factor by which another model's ratio of samples can differ from the digits'."""
@@ -32,23 +29,6 @@ def represents_model(trial: TrialInfo) -> bool:
 def is_diluted(settings: Settings) -> bool:
     """Return whether a trial trains the diluted digits."""
     return bool(settings.get("problem.kind") == DILUTED.problem["kind"])
-
-
-def describe_limit(settings: Settings, ranks: int) -> str:
-    """Return a warning if the sweep's plain digits stop scaling below `ranks`."""
-    protocol = find_version(settings.get("protocol", 0))
-    if not (protocol and protocol.diluted_version):
-        return ""
-    has_digits = not settings.get("problem.file") and all(
-        settings.get(f"problem.{key}") == protocol.problem[key]
-        for key in ("kind", "data")
-    )
-    if not (has_digits and ranks > MAX_PLAIN_RANKS):
-        return ""
-    return (
-        f"above {MAX_PLAIN_RANKS} ranks, the small model on the digits stops scaling, "
-        "whatever the cluster: give your model's --critical-batch and --batch"
-    )
 
 
 def name_critical_batches(trials: Iterable[Settings]) -> str:

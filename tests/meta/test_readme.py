@@ -44,7 +44,6 @@ def test_a_dry_run_prints_the_node_hours_of_the_readme(tmp_path, monkeypatch, ca
     machine = Path("cluster.toml")
     machine.write_text(re.sub(r"(?m)^ranks_per_node.*", setting, machine.read_text()))
     assert dispatch.main([*shlex.split(submit)[1:], "--dry-run"]) == 0
-    out, err = capsys.readouterr()
+    out = capsys.readouterr().out
     (hours,) = re.findall(r"(\S+) node-hours estimated", out)
     assert f"estimates {float(hours):.1g} node-hours" in README.read_text()
-    assert "stops scaling" not in err

@@ -176,9 +176,7 @@ def _describe_negative_scaling(columns: Sequence[Column]) -> str:
 def describe_stand_in(columns: Sequence[Column]) -> str:
     """Return how far the samples of the digits hold for another model."""
     trials = [row.trial for column in columns for row in column.verdict.rows]
-    limits = [stand_in.describe_limit(x.factors, x.ranks) for x in trials]
-    sentences = [f"{capitalize(x)}." for x in dict.fromkeys(limits) if x]
-    sentences.append(stand_in.describe_dilution([x.factors for x in trials]))
+    sentences = [stand_in.describe_dilution([x.factors for x in trials])]
     within = []
     for column in columns:
         result, factor = column.verdict.result, stand_in.SAMPLE_FACTOR
