@@ -31,7 +31,8 @@ With tau > 1 or `split_first`, a message that arrives early is added early, so t
 result depends on the network. There is no barrier, and workers may be some steps apart.
 
 With tau = 1, one peer per step and unclipped SGD, the update, the addition, the
-de-biasing and the split are one pass over memory, unless a GPU sends 16 bits.
+de-biasing and the split are one pass over memory, unless a GPU sends 16 bits. With
+another optimizer, a CPU that sends 16 bits does the last three in one pass.
 
 Traffic      one model and weight to every out-neighbor in every max(tau, 1)-th step
 Memory       model, numerator, gradient, a send buffer unless the step is one pass, and

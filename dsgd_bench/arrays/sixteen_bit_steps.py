@@ -8,11 +8,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dsgd_bench.arrays import Array, blocks
+from dsgd_bench.arrays import Array, SgdRule, blocks
 from dsgd_bench.arrays.compiled import host_kernels
 from dsgd_bench.arrays.gossip_step import SgdStep
 from dsgd_bench.arrays.host_codecs import Bytes
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, byte_range
+
+_NO_STEP = np.empty(0), np.empty(0), *SgdRule(0.0)
+"""The gradient, velocity and rule with which a kernel leaves out the SGD step."""
 
 
 class PushedShare(NamedTuple):
@@ -42,16 +45,33 @@ def published_step(form: SixteenBitFormat, step: SgdStep, published: Bytes) -> N
 def push_step(
     form: SixteenBitFormat, step: SgdStep, share: PushedShare, z: Array
 ) -> None:
-    """Take `step`, add any arrival, set ``z <- x / weight``, and extract the share."""
+    """Take `step`, and then act like `push_share`."""
     arrived, sent, weight, fraction = share
     if form.is_compiled and arrived is not None:
         arguments = *step.kernel_arguments, z, arrived, sent, weight, fraction
         if host_kernels.push_bfloat16_step(*arguments):
             return
     for part in blocks(step.x):
-        x, position = step.x[part], byte_range(part)
         step.apply_to_block(part)
-        if arrived is not None:
-            form.add(arrived[position], 1.0, x)
-        np.divide(x, weight, out=z[part])
-        form.extract(x, sent[position], fraction)
+        _push_block(form, step.x, share, z, part)
+
+
+def push_share(form: SixteenBitFormat, x: Array, share: PushedShare, z: Array) -> None:
+    """Add any arrival to `x`, set ``z <- x / weight``, and extract the share."""
+    arrived, sent, weight, fraction = share
+    if form.is_compiled and arrived is not None:
+        arguments = x, *_NO_STEP, z, arrived, sent, weight, fraction
+        if host_kernels.push_bfloat16_step(*arguments):
+            return
+    for part in blocks(x):
+        _push_block(form, x, share, z, part)
+
+
+def _push_block(
+    form: SixteenBitFormat, x: Array, share: PushedShare, z: Array, part: slice
+) -> None:
+    block, position = x[part], byte_range(part)
+    if share.arrived is not None:
+        form.add(share.arrived[position], 1.0, block)
+    np.divide(block, share.weight, out=z[part])
+    form.extract(block, share.sent[position], share.fraction)

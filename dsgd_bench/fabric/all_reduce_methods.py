@@ -9,6 +9,7 @@ import math
 from bisect import bisect
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from statistics import median_low
 from typing import Any, Literal, NamedTuple
 
@@ -119,6 +120,14 @@ class MethodTable:
     methods: tuple[Methods, ...] = ()
     why: str = ""
     timings: tuple[Timing, ...] = ()
+
+    @cached_property
+    def seconds_per_byte(self) -> float:
+        """The pace of the fastest blocking sum of the largest timed size, if any."""
+        if not self.timings:
+            return math.inf
+        largest = self.timings[-1]
+        return min(largest.seconds["blocking"].values()) / largest.nbytes
 
     def find(self, nbytes: int) -> Methods:
         """Return the methods for a vector of `nbytes`."""

@@ -28,7 +28,7 @@
 #define PUSH_ELEMENT(i, out)                                                           \
     {                                                                                  \
         real total = x[i];                                                             \
-        SGD_ELEMENT(i, total)                                                          \
+        if (has_step) SGD_ELEMENT(i, total)                                            \
         total += from_bfloat16(arrived[i]);                                            \
         out = total / weight;                                                          \
         const float rounded = round_to_bfloat16(total * share);                        \
@@ -142,8 +142,9 @@ KERNEL(published_bfloat16_step) {
 }
 
 static inline __attribute__((always_inline)) void
-TYPED(push_loop)(const Argument *arg, size_t n, bool has_momentum) {
+TYPED(push_loop)(const Argument *arg, size_t n, bool has_step, bool has_momentum) {
     SGD_ARGUMENTS
+    if (!has_step) g = x; /* only prefetched */
     real *z = arg[8].data;
     const word16 *arrived = arg[9].data;
     word16 *sent = arg[10].data;
@@ -153,10 +154,13 @@ TYPED(push_loop)(const Argument *arg, size_t n, bool has_momentum) {
     FOR_EACH_PREFETCHED(i, n, x, g, u, z) PUSH_ELEMENT(i, z[i])
 }
 
+/* With an empty gradient, there is no SGD step. */
 KERNEL(push_bfloat16_step) {
     if (arg[9].bytes != 2 * n || arg[10].bytes != 2 * n) return false;
-    if (!arg[2].bytes) TYPED(push_loop)(arg, n, false);
-    else if (arg[2].bytes == n * sizeof(real)) TYPED(push_loop)(arg, n, true);
+    if (!arg[1].bytes) TYPED(push_loop)(arg, n, false, false);
+    else if (arg[1].bytes != n * sizeof(real)) return false;
+    else if (!arg[2].bytes) TYPED(push_loop)(arg, n, true, false);
+    else if (arg[2].bytes == n * sizeof(real)) TYPED(push_loop)(arg, n, true, true);
     else return false;
     return true;
 }

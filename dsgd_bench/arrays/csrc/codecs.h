@@ -27,7 +27,7 @@ static const Kernel TYPED(codec_kernels)[] = {
     ENTRY(write_bfloat16_sum, "RsB"),
     ENTRY(sum_bfloat16_pairs, "Rso"),
     ENTRY(published_bfloat16_step, "wrBsssssB"),
-    ENTRY(push_bfloat16_step, "wrBssssswbBss"),
+    ENTRY(push_bfloat16_step, "wbBssssswbBss"),
     ENTRY(write_signs, "rB"),
     ENTRY(read_signs, "bw"),
     ENTRY(add_signs, "bsw"),

@@ -137,6 +137,9 @@ class BucketedAllReduce(GradientBuckets):
     ----------
     scale : float
         The factor that turns the result into the mean; 1 unless `may_sum`.
+    source : Array or None
+        If set, the slices of the current average are in this vector. Each piece is
+        copied as it starts, so the link does not wait for the copy of a large layer.
     """
 
     def __init__(
@@ -146,6 +149,7 @@ class BucketedAllReduce(GradientBuckets):
         self._reducing, self.scale = nonblocking_reduction(fabric, may_sum=may_sum)
         self._fabric, self._nbytes = fabric, nbytes
         self._pending: list[AbstractContextManager[None]] = []
+        self.source: Array | None = None
 
     def _start_buckets(self, *, is_last: bool) -> None:
         start, stop = self.ready_from, self._started_from
@@ -157,6 +161,8 @@ class BucketedAllReduce(GradientBuckets):
             nbytes = 2 * (stop - start)
         count = max(1, round(nbytes / self.piece_bytes)) if self.piece_bytes else 1
         for part in split_evenly(start, stop, count):
+            if self.source is not None:
+                copy(self.source[part], self._x[part])
             bucket = self._reducing(self._x[part])
             bucket.__enter__()
             self._pending.append(bucket)
@@ -165,6 +171,7 @@ class BucketedAllReduce(GradientBuckets):
         for bucket in self._pending:
             bucket.__exit__(None, None, None)
         self._pending.clear()
+        self.source = None
 
     def _check(self) -> None:
         check_range(self._fabric, self._x)

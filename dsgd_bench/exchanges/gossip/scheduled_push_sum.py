@@ -4,11 +4,13 @@ Messages are added where they arrive, in a `ScheduledInbox`. With tau = 1 and on
 per step, the half that a worker keeps equals the half that it sends, so the numerator
 itself is the message. A step with SGD is then one `FusedUpdate`. It writes the
 numerator, so it follows the end of the previous send. A 16-bit message differs from
-the half that is kept, so it needs a send buffer, and on a GPU separate passes.
+the half that is kept, so it needs a send buffer, and on a GPU separate passes. On the
+host, one pass follows the update of any other optimizer.
 """
 
 from collections.abc import Sequence
 from functools import lru_cache, partial
+from typing import cast
 
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.exchanges.checkpoint_state import CheckpointState
@@ -62,6 +64,7 @@ class ScheduledPushSum(OverlappedPushSum):
     ) -> None:
         wire = sixteen_bit(fabric)
         self._is_rounded = wire is not None
+        self._fuses_rounding = wire is not None and wire.fuses_steps
         self._fused = fused if wire is None or wire.fuses_steps else None
         self._is_one_peer = tau == 1
         super().__init__(fabric, z, graph, tau=tau, weights=weights, state=state)
@@ -72,7 +75,7 @@ class ScheduledPushSum(OverlappedPushSum):
         )
         sends_half = all(len(phase.targets) == 1 for phase in self._cycle)
         if not self._is_one_peer or (self._is_rounded and not sends_half):
-            self._fused = None
+            self._fused, self._fuses_rounding = None, False
         return () if self._fused and not self._is_rounded else self._cycle
 
     def _open_inbox(self, graph: Graph, first_steps: Sequence[int]) -> ScheduledInbox:
@@ -96,7 +99,8 @@ class ScheduledPushSum(OverlappedPushSum):
         self._await_sending()
         message = self._await_message(due[0]) if due else None
         packet = None if message is None else self._read(message)
-        shares = self._mix(packet) if fused is None else self._fuse(fused, g, packet)
+        is_one_pass = fused is not None or self._fuses_rounding
+        shares = self._fuse(fused, g, packet) if is_one_pass else self._mix(packet)
         if message is not None:
             self._release(message)
             self._next_stamp[message.source] = self._stamp_after(message.source)
@@ -109,8 +113,10 @@ class ScheduledPushSum(OverlappedPushSum):
         self._debias()
         return self._split(self._phase(self._step))
 
-    def _fuse(self, fused: FusedUpdate, g: Array, packet: Array | None) -> Shares:
-        """Apply `g`, add any message, de-bias and split, in one pass."""
+    def _fuse(
+        self, fused: FusedUpdate | None, g: Array, packet: Array | None
+    ) -> Shares:
+        """Apply `g` if `fused`, add any message, de-bias and split, in one pass."""
         phase, w = self._phase(self._step), self._sum.packet[-1:]
         if packet is not None:
             w += packet[-1:]
@@ -119,7 +125,11 @@ class ScheduledPushSum(OverlappedPushSum):
         divisor = weight if self._weights else 1.0
         if isinstance(self._shares, ExactShares):
             sent, arrived = self._sum.packet, None if packet is None else packet[:-1]
-            fused((self.x, g, self._z), arrived, divisor, phase.kept)
+            cast(FusedUpdate, fused)((self.x, g, self._z), arrived, divisor, phase.kept)
+        elif fused is None:
+            sent = self._packets[0]
+            with self._ledger.updating:
+                self._shares.step_and_halve(None, packet, sent, self._z, divisor)
         else:
             sent = self._packets[0]
             with fused.stepping(self.x, g, more_streams=1) as step:

@@ -13,7 +13,7 @@ from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.gossip_step import SgdStep
 from dsgd_bench.arrays.host_codecs import Bytes
 from dsgd_bench.arrays.sixteen_bit import byte_range, pieces
-from dsgd_bench.arrays.sixteen_bit_steps import PushedShare, push_step
+from dsgd_bench.arrays.sixteen_bit_steps import PushedShare, push_share, push_step
 from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 
 
@@ -62,12 +62,20 @@ class SixteenBitShares:
                 self._format.add(encoded[position], -float(len(targets)), block)
 
     def step_and_halve(
-        self, step: SgdStep, arrived: Array | None, sent: Array, z: Array, weight: float
+        self,
+        step: SgdStep | None,
+        arrived: Array | None,
+        sent: Array,
+        z: Array,
+        weight: float,
     ) -> None:
-        """Run `push_step` on two messages; the caller has halved the weight."""
+        """Take any `step`, then mix two messages; the caller has halved the weight."""
         numerator = None if arrived is None else self._view_numerator(arrived)
         share = PushedShare(numerator, self._view_numerator(sent), weight, 0.5)
-        push_step(self._format, step, share, z)
+        if step is None:
+            push_share(self._format, self._x, share, z)
+        else:
+            push_step(self._format, step, share, z)
         self._fabric.check_range(z)
         sent[-1:] = self._w
 

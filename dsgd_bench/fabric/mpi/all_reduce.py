@@ -31,6 +31,13 @@ PIECE_BYTES = {
     AT_ONCE: 0,
 }
 
+PIECE_SECONDS = 2.5e-3
+"""Longest time on the link to which the short pieces of a non-blocking sum grow.
+
+A rank that computes polls only now and then, and the pieces in flight must keep the
+link busy meanwhile. Each piece also takes CPU time from the gradient.
+"""
+
 
 @dataclass(frozen=True)
 class PendingSum:
@@ -89,11 +96,15 @@ class AllReduces:
         for all_reduces in self, *self._duplicates:
             all_reduces.table = table
 
+    def fits_ring(self, x: Array) -> bool:
+        """Return whether there is a ring that can sum `x`."""
+        if self._ring is None or on_gpu(x) != self._ring.is_on_gpu:
+            return False
+        return bool(x.flags.c_contiguous)
+
     def find_methods(self, x: Array) -> Methods:
         """Return the methods for `x`."""
-        if self._ring is None or on_gpu(x) != self._ring.is_on_gpu:
-            return ALL_LIBRARY
-        return self.table.find(x.nbytes) if x.flags.c_contiguous else ALL_LIBRARY
+        return self.table.find(x.nbytes) if self.fits_ring(x) else ALL_LIBRARY
 
     def sum(self, x: Array, method: Method | None = None) -> None:
         """Replace `x` by its sum; blocking."""
@@ -101,7 +112,7 @@ class AllReduces:
         if method == LIBRARY:
             self.comm.Allreduce(MPI.IN_PLACE, x, op=MPI.SUM)
         else:
-            self.start_sum(x, method).wait()
+            self._start_ring(x, PIECE_BYTES[method]).wait()
 
     def start_sum(self, x: Array, method: Method | None = None) -> PendingSum:
         """Start replacing `x` by its sum."""
@@ -109,7 +120,10 @@ class AllReduces:
         if method == LIBRARY:
             request = self.comm.Iallreduce(MPI.IN_PLACE, x, op=MPI.SUM)
             return PendingSum(request.Test, lambda: self._fabric.wait(request))
-        transfer = self._require_ring().start_sum(x.reshape(-1), PIECE_BYTES[method])
+        return self._start_ring(x, self._scale_to_link(PIECE_BYTES[method]))
+
+    def _start_ring(self, x: Array, piece_bytes: int) -> PendingSum:
+        transfer = self._require_ring().start_sum(x.reshape(-1), piece_bytes)
         return self._create_pending(transfer.test)
 
     def start_sixteen_bit_sum(
@@ -122,9 +136,17 @@ class AllReduces:
         """Start replacing the packed host vector `x` by `scale` times its sum."""
         piece_bytes = PIECE_BYTES[method or self.find_methods(x).sixteen_bits]
         transfer = self._require_ring().start_sixteen_bit_sum(
-            x, form, scale, piece_bytes
+            x, form, scale, self._scale_to_link(piece_bytes)
         )
         return self._create_pending(transfer.test)
+
+    def _scale_to_link(self, piece_bytes: int) -> int:
+        """Return the size of a non-blocking sum's pieces; 0, for no pieces, stays."""
+        while 0 < 2 * piece_bytes <= LONG_PIECE_BYTES:
+            if 2 * piece_bytes * self.table.seconds_per_byte > PIECE_SECONDS:
+                break
+            piece_bytes *= 2
+        return piece_bytes
 
     def _create_pending(self, test: Callable[[], bool]) -> PendingSum:
         advance = self._require_ring().advance

@@ -237,6 +237,8 @@ class _Timer:
             [LIBRARY, RING, LONG_RING], partial(self._time, x, "blocking")
         )
         seconds: dict[Kind, dict[Method, float]] = {"blocking": blocking}
+        if self.all_reduces is not None:  # the links' rate sizes the pieces
+            self.all_reduces.table = MethodTable(timings=(Timing(nbytes, seconds),))
         ring = RING if blocking[RING] < blocking[LONG_RING] else LONG_RING
         candidates: dict[Kind, list[Method]] = {
             "overlapped": [LIBRARY, ring],

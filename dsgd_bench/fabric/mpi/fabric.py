@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import HOST, Array, compiled, finish
 from dsgd_bench.batch.slurm import NODE_VARIABLE
 from dsgd_bench.errors import FabricError
-from dsgd_bench.fabric.all_reduce_methods import LIBRARY, ROTATION, Timing
+from dsgd_bench.fabric.all_reduce_methods import LIBRARY, Timing
 from dsgd_bench.fabric.base import Notifications, R, T
 from dsgd_bench.fabric.mpi import clocks, interrupts, job_cache
 from dsgd_bench.fabric.mpi.all_reduce import AllReduces, PendingSum
@@ -284,9 +284,8 @@ class MpiFabric(Communicator):
     def sixteen_bit_averaging_of(
         self, form: "SixteenBitFormat", x: Array
     ) -> AbstractContextManager[None] | None:
-        """Return `averaging` in 16 bits, or None if `x` is to travel all at once."""
-        is_rotated = self.all_reduces.find_methods(x).sixteen_bits == ROTATION
-        if not (is_rotated and self.sums_sixteen_bits_in_one_stage):
+        """Return `averaging` in 16 bits, or None if the ring cannot sum `x`."""
+        if not (self.all_reduces.fits_ring(x) and self.sums_sixteen_bits_in_one_stage):
             return None
         return _SixteenBitAllReduce(self, x, self._progress, form)
 
@@ -420,7 +419,11 @@ class MpiFabric(Communicator):
         A non-blocking all-reduce needs polls, even where RMA is passive.
         """
         if self._progress is None:
-            self._progress = ProgressThread(self.comm.Dup(), self._select_device)
+            self._progress = ProgressThread(
+                self.comm.Dup(),
+                self._select_device,
+                feeds_links=self.node_ranks < self.size,
+            )
 
     def relax_progress(self) -> None:
         """Let the progress thread poll rarely, except during an `averaging` block.

@@ -23,6 +23,7 @@ from dsgd_bench.fabric.mpi.all_reduce import AllReduces, PendingSum
 from dsgd_bench.fabric.mpi.atomic_words import wait_for_word, wake_waiters
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from dsgd_bench.fabric.mpi.node_memory import CACHE_LINE_WORDS, SharedSegment
+from dsgd_bench.host.time_slice import set_time_slice
 
 if TYPE_CHECKING:
     from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
@@ -109,6 +110,8 @@ class NodeReducer:
                     wait_for_word(self.fabric, words.data, counter, value)
 
     def _run(self) -> None:
+        if self._cross_node is not None:
+            set_time_slice(is_short=True)  # as for the progress thread
         try:
             while self._has_work.wait() and not self._is_closed:
                 self._has_work.clear()

@@ -8,6 +8,8 @@ from functools import cache, partial
 
 from mpi4py import MPI
 
+from dsgd_bench.host.time_slice import set_time_slice
+
 PROGRESS_PERIOD_SECONDS = 1e-3
 """Interval between the progress thread's calls into the MPI library."""
 
@@ -85,13 +87,23 @@ class PollPacer:
 
 
 class ProgressThread:
-    """A thread that drives RMA and non-blocking collectives by polling MPI."""
+    """A thread that drives RMA and non-blocking collectives by polling MPI.
 
-    def __init__(self, comm: MPI.Intracomm, select_device: Callable[[], None]) -> None:
+    If it `feeds_links`, it takes a busy core at once while an all-reduce is in flight.
+    A poll moves only part of a message, so waits for the core would starve the link.
+    """
+
+    def __init__(
+        self,
+        comm: MPI.Intracomm,
+        select_device: Callable[[], None],
+        *,
+        feeds_links: bool = False,
+    ) -> None:
         self._comm, self._period = comm, PROGRESS_PERIOD_SECONDS
         self.select_device, self.idle_period = select_device, UNTIL_WOKEN
         self.transfers: dict[object, Callable[[], bool] | None] = {}
-        self._is_stopped = False
+        self._is_stopped, self._feeds_links = False, feeds_links
         self._alarm = threading.Lock()  # an Event's wait costs more than the probe
         self._alarm.acquire()
         self._thread = threading.Thread(target=self._run, daemon=True)
@@ -140,12 +152,15 @@ class ProgressThread:
 
     def _run(self) -> None:
         selected, drive_progress = None, progress_function(self._comm)
-        pacer, cpu_time = PollPacer(), time.thread_time
+        pacer, cpu_time, is_urgent = PollPacer(), time.thread_time, False
         while not self._is_stopped:
             if self.transfers or self.idle_period == self._period:
                 self._alarm.acquire(timeout=pacer.fraction * self._period)
             else:
                 self._alarm.acquire(timeout=self.idle_period)
+            if self._feeds_links and is_urgent != bool(self.transfers):
+                is_urgent = not is_urgent
+                set_time_slice(is_short=is_urgent)
             if selected is not self.select_device:
                 selected = self.select_device
                 selected()

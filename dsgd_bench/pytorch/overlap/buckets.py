@@ -14,7 +14,10 @@ from contextlib import AbstractContextManager
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
-from dsgd_bench.exchanges.collective.bucketed_allreduce import GradientBuckets
+from dsgd_bench.exchanges.collective.bucketed_allreduce import (
+    BucketedAllReduce,
+    GradientBuckets,
+)
 from dsgd_bench.pytorch.driver.coroutine import GradientRequest
 from dsgd_bench.pytorch.overlap.bucket_choice import MIN_BUCKET_BYTES, limit_buckets
 from dsgd_bench.pytorch.overlap.staging import BackOff, StagedGradient
@@ -80,10 +83,12 @@ class BackwardOverlap:
     def _send_staged(self) -> None:
         first, slices = self._staged.first, self._slices
         if self._open is not None and first < self._sent_from:
-            out, buckets = self._open
+            (out, buckets), staged = self._open, self._staged.vector
             part = slice(slices[first].start, slices[self._sent_from - 1].stop)
-            if out is not self._staged.vector:
-                arrays.copy(self._staged.vector[part], out[part])
+            if out is not staged and isinstance(buckets, BucketedAllReduce):
+                buckets.source = staged
+            elif out is not staged:
+                arrays.copy(staged[part], out[part])
             self._report(buckets, first)
 
     def _report(self, buckets: GradientBuckets, first: int) -> None:

@@ -15,12 +15,15 @@ from dsgd_bench.fabric.all_reduce_methods import (
     ALL_LIBRARY,
     MIN_BYTES,
     Methods,
+    MethodTable,
+    Timing,
     create_fixed_table,
 )
 from dsgd_bench.fabric.mpi import all_reduce_choice
 from dsgd_bench.fabric.mpi.all_reduce import AllReduces
 from dsgd_bench.fabric.mpi.all_reduce_choice import VARIABLE, choose_all_reduces
 from dsgd_bench.fabric.mpi.fabric import HostTransport, MpiFabric
+from dsgd_bench.fabric.mpi.helper_thread import HelperThread
 from dsgd_bench.fabric.mpi.ring import LONG_PIECE_BYTES, SHORT_PIECE_BYTES, Ring
 from dsgd_bench.fabric.mpi.shared_memory_fabric import (
     SharedMemoryFabric,
@@ -262,6 +265,38 @@ def test_each_kind_of_sum_takes_its_own_method(fabric, monkeypatch):
     all_reduces.close()
     assert piece_sizes == [SHORT_PIECE_BYTES, LONG_PIECE_BYTES]
     assert (x == fabric.size**2).all()
+
+
+@pytest.mark.parametrize(("rate", "factor"), [(12e6, 1), (120e6, 8), (12e9, 16)])
+def test_overlapped_pieces_grow_with_the_links_rate(fabric, monkeypatch, rate, factor):
+    ring, piece_sizes = Ring(fabric.comm), []
+
+    def record(*arguments):
+        piece_sizes.append(arguments[-1])
+        return SimpleNamespace(test=lambda: True)
+
+    monkeypatch.setattr(ring, "start_sum", record)
+    monkeypatch.setattr(ring, "start_sixteen_bit_sum", record)
+    timing = Timing(MIN_BYTES, {"blocking": {"ring": MIN_BYTES / rate}})
+    all_reduces = AllReduces(fabric, fabric.comm, ring, MethodTable(timings=(timing,)))
+    x = np.ones(MIN_BYTES)
+    all_reduces.sum(x, "ring")
+    all_reduces.start_sum(x, "ring")
+    for method in "rotation", "at once":
+        all_reduces.start_sixteen_bit_sum(x, None, 1.0, method)
+    all_reduces.close()
+    assert piece_sizes == [k * SHORT_PIECE_BYTES for k in (1, factor, factor, 0)]
+
+
+def test_sixteen_bits_at_once_need_no_helper_thread(fabric, monkeypatch):
+    fabric.all_reduces = AllReduces(fabric, fabric.comm, Ring(fabric.comm))
+    monkeypatch.setattr(HelperThread, "start", None)
+    x = draw(fabric.rank, LENGTHS[-1])
+    with SixteenBitFabric(fabric, "bfloat16", x) as wire, ExitStack() as stack:
+        for part in np.split(x, [1, *range(5, 100_000, 5_000)]):
+            stack.enter_context(wire.averaging(part))
+    mean = sum_draws(fabric.size, x.size) / fabric.size
+    np.testing.assert_allclose(x, mean, rtol=2**-6, atol=2**-4)
 
 
 def test_one_host_times_nothing(fabric):

@@ -1,5 +1,6 @@
 """The progress thread polls faster while data moves, judged by CPU time alone."""
 
+import queue
 import threading
 import time
 from itertools import cycle, islice
@@ -82,3 +83,16 @@ def test_thread_is_paced_by_cpu_time_and_transfers(
     assert done.wait(60)
     thread.stop()
     assert fractions[4] == fraction
+
+
+def test_the_slice_is_short_only_while_an_all_reduce_is_in_flight(monkeypatch):
+    slices = queue.SimpleQueue()
+    monkeypatch.setattr(progress, "set_time_slice", lambda **kind: slices.put(kind))
+    comm = MPI.COMM_SELF.Dup()
+    thread = progress.ProgressThread(comm, lambda: None, feeds_links=True)
+    thread.poll_steadily(1e-3)
+    thread.add_transfer("transfer", 1)
+    assert slices.get(timeout=60) == {"is_short": True}
+    thread.remove_transfer("transfer")
+    assert slices.get(timeout=60) == {"is_short": False}
+    thread.stop()

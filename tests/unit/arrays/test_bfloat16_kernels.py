@@ -6,7 +6,12 @@ import pytest
 from dsgd_bench.arrays import SgdRule, compiled
 from dsgd_bench.arrays.gossip_step import SgdStep
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, encoded_like
-from dsgd_bench.arrays.sixteen_bit_steps import PushedShare, published_step, push_step
+from dsgd_bench.arrays.sixteen_bit_steps import (
+    PushedShare,
+    published_step,
+    push_share,
+    push_step,
+)
 from dsgd_bench.arrays.updates import ScratchPair
 from tests.support.kernel_paths import (
     COMPILED_PATHS,
@@ -43,6 +48,9 @@ OPERATIONS = {
     ),
     "push": lambda form, x, e: push(form, x, e, False),
     "push-momentum": lambda form, x, e: push(form, x, e, True),
+    "push-without-step": lambda form, x, e: push_share(
+        form, x[0], PushedShare(e[0], e[1], 0.7, 0.5), x[3]
+    ),
 }
 
 

@@ -7,7 +7,12 @@ from numpy.testing import assert_array_equal
 from dsgd_bench.arrays import SgdRule
 from dsgd_bench.arrays.gossip_step import SgdStep
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, encoded_like
-from dsgd_bench.arrays.sixteen_bit_steps import PushedShare, published_step, push_step
+from dsgd_bench.arrays.sixteen_bit_steps import (
+    PushedShare,
+    published_step,
+    push_share,
+    push_step,
+)
 from dsgd_bench.arrays.updates import ScratchPair
 
 STREAMED_SIZE = 2**21 + 3
@@ -86,6 +91,15 @@ def test_push_step(form, vectors, rule):
     push_step(form, make_step(x, g, u, rule), share, z)
     assert_array_equal(x, total - rounded(form, total / 2))
     assert_array_equal((z, u), (total / 0.7, velocity))
+    assert_array_equal(share.sent, encode(form, total / 2))
+
+
+def test_push_share(form, vectors):
+    x, z, _, other = vectors
+    total = x + rounded(form, other)
+    share = PushedShare(encode(form, other), encoded_like(x), 0.7, 0.5)
+    push_share(form, x, share, z)
+    assert_array_equal((x, z), (total - rounded(form, total / 2), total / 0.7))
     assert_array_equal(share.sent, encode(form, total / 2))
 
 

@@ -185,6 +185,24 @@ def test_a_large_bucket_travels_in_pieces() -> None:
         assert messages == 3 + 2
 
 
+def test_a_source_serves_one_average() -> None:
+    def work(fabric: Fabric) -> tuple[np.ndarray, np.ndarray]:
+        x = np.zeros(ELEMENTS)
+        buckets = BucketedAllReduce(fabric, x, 8 * 400)
+        buckets.piece_bytes, buckets.source = 8 * 200, initial_model() + 2 * fabric.rank
+        with buckets as ready:
+            ready(slice(ELEMENTS - 10, ELEMENTS))
+        first = x.copy()
+        x[:] = 2 * fabric.rank
+        with buckets:
+            pass
+        return first, x
+
+    for first, second in World(2, AdversarialNetwork()).run(work):
+        np.testing.assert_allclose(first, initial_model() + 1, atol=1e-15)
+        np.testing.assert_array_equal(second, 1)
+
+
 @pytest.mark.parametrize("kind", ["sgd", "adam"])
 def test_division_within_the_update_gives_the_same_bits(kind, monkeypatch):
     optimizer = OptimizerSpec(kind, momentum=0.9 * (kind == "sgd"), weight_decay=0.01)

@@ -10,6 +10,7 @@ from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.exchanges.fused_update import create_fused_update
 from dsgd_bench.exchanges.gossip.overlapped_push_sum import OverlappedPushSum
 from dsgd_bench.exchanges.gossip.scheduled_push_sum import ScheduledPushSum
+from dsgd_bench.exchanges.sixteen_bit.fabric import SixteenBitFabric
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.spec.network import LinkSpec, NetworkSpec
@@ -65,6 +66,20 @@ def test_models_equal_those_of_separate_passes_bit_for_bit(spec, weights):
     expected = models(ADVERSARIAL_NETWORK, released=True)
     np.testing.assert_array_equal(models(ADVERSARIAL_NETWORK), expected)
     np.testing.assert_array_equal(models(staged_network(1)), expected)
+
+
+@pytest.mark.parametrize("weights", [True, False])
+@pytest.mark.parametrize("dtype", ["bfloat16", "float16"])
+def test_one_pass_after_adam_equals_separate_passes_in_sixteen_bits(dtype, weights):
+    def work(fabric):
+        adam, steps = OptimizerSpec(kind="adam", lr=0.1), range(11)
+        with SixteenBitFabric(fabric, dtype, np.zeros(21, np.float32)) as wire:
+            assert wire.fuses_steps
+            expected = walk(wire, adam, steps, weights=weights, released=True)[0]
+            return walk(wire, adam, steps, weights=weights)[0], expected
+
+    for models, expected in World(3, ADVERSARIAL_NETWORK).run(work):
+        np.testing.assert_array_equal(models, expected)
 
 
 @pytest.mark.parametrize(
