@@ -62,6 +62,18 @@ def test_powersgd_on_a_gpu_was_slow_up_to_0_13(device, earlier, is_slow):
     assert ("PowerSGD" in corrections.find_repaired_fault(run, ())) == is_slow
 
 
+@pytest.mark.parametrize(
+    ("mode", "nodes", "is_slow"),
+    [("measured", 2, True), ("emulated", 2, False), ("measured", 1, False)],
+)
+def test_overlap_starved_the_links_up_to_0_13(mode, nodes, is_slow):
+    settings = {"compute.mode": mode, "algorithm.kind": "allreduce-bucketed"}
+    run, *_ = measured("allreduce-bucketed", settings, 1, {revision.KEY: 4})
+    traffic = replace(run.traffic, model_bytes=10**6)
+    run = replace(run, trial=replace(run.trial, nodes=nodes), traffic=traffic)
+    assert ("links idle" in corrections.find_repaired_fault(run, ())) == is_slow
+
+
 @pytest.mark.parametrize(("trace_format", "is_wrong"), [(16, True), (17, False)])
 def test_batch_norm_of_simulated_groups_was_wrong_before_0_13(trace_format, is_wrong):
     settings = {"problem.batch_norm": True}
