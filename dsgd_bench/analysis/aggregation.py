@@ -278,8 +278,7 @@ def missed_target(run: RunMetrics) -> bool:
 def censored_time_to_target(run: RunMetrics) -> CensoredTime | None:
     """Return the time to target, censored for a miss; None for a run without result."""
     if run.target.seconds is not None:
-        resolution = run.target.grid_resolution or 0.0
-        return CensoredTime(run.target.seconds, resolution=resolution)
+        return CensoredTime(run.target.seconds)
     if not missed_target(run):
         return None
     if run.status == "diverged" or not run.quality.curve:

@@ -6,7 +6,7 @@ all configurations of the rivals.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_groups, count_rivals
 from dsgd_bench.analysis.labels import RECOVERY_KEY
@@ -14,19 +14,8 @@ from dsgd_bench.analysis.stats.paired import PairedComparison
 from dsgd_bench.analysis.winners import sort_by_time
 
 
-@dataclass(frozen=True)
-class SweepBest:
-    """The best configuration of one algorithm under one condition.
-
-    Attributes
-    ----------
-    config : ConfigSummary
-        The configuration with the lowest median time to target.
-    candidates : int
-        Number of configurations from which it was selected.
-    comparison : PairedComparison or None
-        Its time relative to that of the best AllReduce-SGD.
-    """
+class SweepBest(NamedTuple):
+    """An algorithm's best of some `candidates`, and its time over all-reduce's best."""
 
     config: ConfigSummary
     candidates: int
@@ -69,13 +58,5 @@ def compare_best(configs: Sequence[ConfigSummary]) -> list[SweepBest]:
 
 
 def _is_swept_by_hand(sweep: Sequence[ConfigSummary]) -> bool:
-    return (
-        len(
-            {
-                config.name
-                for config in sweep
-                if not config.group.is_raced and config.group.tuning is None
-            }
-        )
-        > 1
-    )
+    untuned = [x for x in sweep if not x.group.is_raced and x.group.tuning is None]
+    return len({config.name for config in untuned}) > 1

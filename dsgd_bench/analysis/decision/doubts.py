@@ -86,18 +86,10 @@ def find_no_winner(configs: Sequence[ConfigSummary]) -> NoWinner | None:
     if len(contenders) > 1 and find_slower_jobs(runs):
         # The order of the rows would be that of their hardware.
         return NoWinner.UNLIKE_JOBS
-    return _find_missing_time(seconds, has_target=bool(contenders[0].trial.target))
-
-
-def _find_missing_time(seconds: float, *, has_target: bool) -> NoWinner | None:
-    """Return why the fastest row's time ranks nothing, or None if it does."""
-    if seconds == inf and has_target:
-        return NoWinner.MISSED
+    has_target = bool(contenders[0].trial.target)
     if seconds == inf:
-        return NoWinner.UNTIMED
-    if seconds == 0.0 and has_target:
-        return NoWinner.MET_AT_START
-    return None
+        return NoWinner.MISSED if has_target else NoWinner.UNTIMED
+    return NoWinner.MET_AT_START if seconds == 0.0 and has_target else None
 
 
 def find_doubts(

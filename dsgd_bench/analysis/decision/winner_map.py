@@ -6,8 +6,7 @@ from the algorithm and its optimizer.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from math import inf, log
-from typing import NamedTuple, TypeGuard
+from typing import TypeGuard
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
@@ -58,14 +57,6 @@ class WinnerCell:
         return self.result.speedup if self.result and self.result.rival_leads else None
 
 
-class WinnerChange(NamedTuple):
-    """A change of winner: the changed setting, its new value, and the new winner."""
-
-    key: str
-    value: float
-    winner: str
-
-
 @dataclass(frozen=True)
 class WinnerMap:
     """The fastest algorithm for each pair of values of two settings.
@@ -84,23 +75,6 @@ class WinnerMap:
     def values(self, axis: int) -> list[float]:
         """Return all values of one of the settings, ascending."""
         return sorted({position[axis] for position in self.cells})
-
-    def nearest_change(self, position: Coordinates) -> WinnerChange | None:
-        """Return the smallest change of one setting that changes the winner.
-
-        The size of a change is the ratio of the values. Return None if there is none.
-        """
-        winner = self.cells[position].winner
-        changes = [
-            (_log_distance(other[axis], position[axis]), axis, other)
-            for axis in (0, 1)
-            for other, cell in self.cells.items()
-            if other[1 - axis] == position[1 - axis] and cell.winner not in (winner, "")
-        ]
-        if not changes:
-            return None
-        _, axis, other = min(changes)
-        return WinnerChange(self.keys[axis], other[axis], self.cells[other].winner)
 
 
 def winner_map(verdicts: Sequence[Verdict]) -> WinnerMap | None:
@@ -122,11 +96,6 @@ def winner_map(verdicts: Sequence[Verdict]) -> WinnerMap | None:
             return None
         cells[x, y] = WinnerCell(contenders, verdict.result)
     return WinnerMap((keys[0], keys[1]), cells) if cells else None
-
-
-def _log_distance(first: float, second: float) -> float:
-    """Return the absolute log ratio of two values; infinite unless both are > 0."""
-    return abs(log(first / second)) if first > 0 and second > 0 else inf
 
 
 def _is_number(value: object) -> TypeGuard[float]:

@@ -28,22 +28,13 @@ MAX_RATIO = 1e12
 
 
 class CensoredTime(NamedTuple):
-    """The time of one run.
+    """The time of a run that is `done`, or else the time at which it gave up.
 
-    Attributes
-    ----------
-    seconds : float
-        Time at which the run finished, or a lower bound on it; infinity for a run that
-        would never finish, such as one that diverged.
-    done : bool
-        False if the time is censored: the run ended before reaching its target.
-    resolution : float
-        Width in seconds of the interval that contains the true time.
+    That of a diverged run may be infinite.
     """
 
     seconds: float
     done: bool = True
-    resolution: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -105,9 +96,9 @@ def compare_pairs(
         ratio = Estimate(value, *interval.bounds, count, CONFIDENCE, bound)
     else:
         ratio = Estimate(value, min(ratios), max(ratios), count, None, bound)
-    needed = None
-    if interval.significance is Significance.INCONCLUSIVE:
-        needed = _count_needed_pairs(ratios, allowance, comparisons)
+    low, high = interval.bounds
+    is_open = low <= 1 <= high
+    needed = _count_needed_pairs(ratios, allowance, comparisons) if is_open else None
     return PairedComparison(ratio, misses, needed)
 
 

@@ -63,14 +63,6 @@ class SpeedupInterval(NamedTuple):
         """The lower and the upper end; 0 and infinity for a single ratio."""
         return self.speedup / self.factor, self.speedup * self.factor
 
-    @property
-    def significance(self) -> Significance:
-        """Whether the interval is above 1, below 1, or includes it."""
-        low, high = self.bounds
-        if low > 1:
-            return Significance.FASTER
-        return Significance.SLOWER if high < 1 else Significance.INCONCLUSIVE
-
 
 def estimate_speedup(
     ratios: Sequence[float],

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from dsgd_bench.analysis.baseline_forms import list_missing_forms
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Result
 from dsgd_bench.io.phrases import inflect, join_names
@@ -38,7 +39,7 @@ def capitalize(text: str) -> str:
 
 def name_baseline(columns: Sequence[Column]) -> str:
     """Return "best all-reduce" if all suitable forms ran, or else a weaker name."""
-    is_best = all(column.verdict.has_best_all_reduce for column in columns)
+    is_best = not any(list_missing_forms(column.verdict.configs) for column in columns)
     return f"{'best' if is_best else 'fastest'} {ALL_REDUCE}"
 
 

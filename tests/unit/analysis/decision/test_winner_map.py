@@ -36,15 +36,14 @@ def test_speedup_is_the_ratio_of_times_per_epoch():
     assert found.cells[4, 10.0].speedup == pytest.approx(expected, rel=0.02)
 
 
-def test_nearest_change_is_the_smallest():
+def test_the_border_is_the_smallest_change():
     found = map_winners(grid_summaries("allreduce", "adpsgd"))
-    assert found.nearest_change((4, 10.0)) == ("slowdown.factor", 1.0, "allreduce")
-    assert winners_table.describe_border(found, (4, 10.0))[0].startswith(
-        "With 4 ranks and a slow"
-    )
-    assert found.nearest_change((8, 1.0)) == ("slowdown.factor", 4.0, "adpsgd")
+    (border,) = winners_table.describe_border(found, (8, 1.0))
+    assert border.startswith("With 8 ranks and a slow")
+    assert "first changes at a slowdown of 4" in border
+    assert border.endswith("where adpsgd wins.")
     alone = map_winners(grid_summaries("allreduce", "adpsgd", factors=(4.0, 10.0)))
-    assert alone.nearest_change((8, 4.0)) is None
+    assert winners_table.describe_border(alone, (8, 4.0))[0].endswith("same winner.")
 
 
 def test_no_speedup_if_the_initial_model_meets_the_target():

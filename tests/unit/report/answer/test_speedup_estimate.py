@@ -8,7 +8,6 @@ import pytest
 
 from dsgd_bench.analysis.decision.estimate import (
     MACHINE_ERROR,
-    Obstacle,
     list_candidates,
 )
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
@@ -140,7 +139,7 @@ def test_a_slowdown_after_the_target_gives_nobody_a_speedup(late, factor):
         [slow_down_later(x, factor) if x.trial.algorithm == late else x for x in runs]
     ).estimate
     if factor > 1.25:
-        assert estimate.obstacle is Obstacle.PACE
+        assert estimate.reason.endswith("changed during its run")
     else:
         assert estimate.speedup == pytest.approx(1.0)
 
