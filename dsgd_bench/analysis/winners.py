@@ -43,14 +43,6 @@ def sort_by_time(summaries: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     return sorted(summaries, key=median_seconds)
 
 
-def median_epochs(config: ConfigSummary) -> float:
-    """Return the epochs that a row's runs process in its median time to target."""
-    pace = config.compared.median(
-        lambda run: run.target.seconds and (run.target.epochs or 0) / run.target.seconds
-    )
-    return median_seconds(config) * (pace or 0.0)
-
-
 def list_contenders(configs: Sequence[ConfigSummary]) -> list[ConfigSummary]:
     """Return the configurations that can win."""
     return [config for config in configs if config.can_win]

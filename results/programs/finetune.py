@@ -31,6 +31,7 @@ from result_files import DATA, ROOT, markdown
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Outcome, Result
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
 from dsgd_bench.host import placement
 from dsgd_bench.report import read_report
@@ -164,7 +165,6 @@ def read_answer() -> tuple[list[SweepRow], list[Task]]:
 
 def summarize_side(result: Result, config: ConfigSummary, rate: float) -> SweepRow:
     """Return the figures that the answer gives for one side of its result."""
-    times = (time.seconds for time in result.times if time.config.name == config.name)
     speedup = 1.0 if config is result.baseline else result.speedup or math.nan
     if result.is_bound or result.outcome in (Outcome.UNRELIABLE, Outcome.NO_WINNER):
         speedup = math.nan
@@ -172,7 +172,7 @@ def summarize_side(result: Result, config: ConfigSummary, rate: float) -> SweepR
         config.name,
         rate,
         len(config.compared.seeds),
-        round(next(times, math.inf), 2),
+        round(median_seconds(config), 2),
         round(speedup, 3),
         config.trial.factors["measure.target.loss"],
     )

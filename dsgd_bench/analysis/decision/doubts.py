@@ -74,10 +74,9 @@ def find_no_winner(configs: Sequence[ConfigSummary]) -> NoWinner | None:
     seconds = median_seconds(contenders[0]) if contenders else inf
     if seconds == inf and any(x.is_unstable and not x.is_control for x in configs):
         return NoWinner.UNSTABLE
-    if all(config.is_control for config in configs):
-        return NoWinner.ONLY_CONTROL
     if not contenders:
-        return NoWinner.UNEXERCISED
+        has_only_control = all(config.is_control for config in configs)
+        return NoWinner.ONLY_CONTROL if has_only_control else NoWinner.UNEXERCISED
 
     runs = [run for config in contenders for run in config.group.runs]
     if not any(config.has_result for config in contenders):

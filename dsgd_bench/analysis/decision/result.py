@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.aggregation import pair_by_repeat
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_groups, select_seeds
-from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.paired import PairedComparison
 from dsgd_bench.analysis.stats.speedup_interval import MINOR_GAIN, Significance
 
@@ -103,7 +103,7 @@ class Result:
     factors : (float, float) or None
         The rival's relative throughput and samples, whose ratio is the speedup.
     times : tuple of RowTime
-        The time of each row that has one on the `basis`.
+        The time of each row that has simulated seeds, if these are the `basis`.
     repeats : int
         Number of repeats that `Remedy.REPEATS` needs.
     close_rivals : tuple of ConfigSummary
@@ -174,29 +174,14 @@ class Result:
         """Whether another algorithm wins against all-reduce."""
         return self.rival_leads and self.outcome is Outcome.WIN
 
-    @property
-    def throughput_ratio(self) -> float | None:
-        """The rival's throughput over the baseline's, even if one missed the target."""
-        if self.factors:
-            return self.factors[0]
-        if self.rival is None or self.baseline is None:
-            return None
-        rival_seconds = self.rival.compared.median(per_epoch)
-        baseline_seconds = self.baseline.compared.median(per_epoch)
-        if not (rival_seconds and baseline_seconds):
-            return None
-        return baseline_seconds / rival_seconds
-
     def put_faster_first(self) -> "Result":
         """Return the same comparison with the faster side as its `rival`."""
         if self.leader is None:
             is_slower = (self.speedup or 1.0) < 1
         else:
             is_slower = self.leader is self.baseline
-        return self.swap_sides() if is_slower else self
-
-    def swap_sides(self) -> "Result":
-        """Return the same comparison with `rival` and `baseline` exchanged."""
+        if not is_slower:
+            return self
         result = replace(self, rival=self.baseline, baseline=self.rival)
         result = replace(result, misses=self.misses[::-1])
         if self.speedup:

@@ -156,6 +156,7 @@ def _write_sentence(verdict: Verdict) -> str:
     elif result.outcome is Outcome.UNRELIABLE:  # the doubts follow, with details
         sentences = ["There is no result.", _describe_times(verdict, verdict.fastest)]
     else:
+        # A program that prints this may have other options than the remedy names.
         stated = replace(verdict, result=replace(result, remedy=None))
         sentences = [result_lines.describe_result(stated)]
         if result.basis is Basis.SIMULATED_SEEDS:

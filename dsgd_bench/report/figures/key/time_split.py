@@ -13,7 +13,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.metrics.goodput import GOODPUT
 from dsgd_bench.analysis.metrics.run_record import SPANS, span_fractions
-from dsgd_bench.analysis.winners import median_epochs, median_seconds
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, result_lines, table
 from dsgd_bench.report.answer.grid import Column
@@ -134,9 +134,9 @@ def split_time(config: ConfigSummary, baseline: ConfigSummary) -> dict[str, floa
     fractions = span_fractions(spans)
     seconds = {span: working * fractions.get(span, 0.0) for span in SPANS}
 
-    epochs, needed = median_epochs(config), 1.0
+    epochs, needed = _median_epochs(config), 1.0
     if epochs and median_seconds(baseline) < inf:
-        needed = min(1.0, median_epochs(baseline) / epochs)
+        needed = min(1.0, _median_epochs(baseline) / epochs)
     parts = {
         "baseline_compute": needed * seconds["compute"],
         "extra_samples": (1 - needed) * seconds["compute"],
@@ -275,3 +275,11 @@ def records(panels: Sequence[Panel]) -> Iterator[Record]:
                 FieldHeading("time", "s"): seconds,
                 **{FieldHeading(part, "s"): parts.get(part) for part in PARTS},
             }
+
+
+def _median_epochs(config: ConfigSummary) -> float:
+    """Return the epochs that a row's runs process in its median time to target."""
+    pace = config.compared.median(
+        lambda run: run.target.seconds and (run.target.epochs or 0) / run.target.seconds
+    )
+    return median_seconds(config) * (pace or 0.0)

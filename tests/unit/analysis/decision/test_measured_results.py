@@ -226,12 +226,6 @@ def test_only_the_largest_size_is_offered_a_confirmation():
     assert remedies == ["repeats", "confirm"]
 
 
-def test_a_miss_still_has_a_ratio_of_throughputs():
-    missed = change(make_runs("sgp", None), "times", per_epoch=2.0)
-    result = decide(missed, make_runs("allreduce", 5.0)).result
-    assert result.throughput_ratio == 2.5
-
-
 def test_one_crash_among_unreadable_runs_is_a_failure():
     (crashed,) = make_runs("sgp", "crashed")
     unreadable = change(make_runs("allreduce", "crashed"), status="unreadable")

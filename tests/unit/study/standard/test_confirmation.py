@@ -127,7 +127,7 @@ def test_the_advice_stands_if_its_confirmation_is_cut_off(tmp_path):
             folder.ready.unlink()
             folder.trace.unlink()
     (study,) = db.load(tmp_path / "standard").report.studies
-    assert study.main_standing.winner == "sgp"
+    assert study.main_standing.winner == "allreduce"  # SGP gains too little
     assert "unconfirmed" in study.lead
 
 
