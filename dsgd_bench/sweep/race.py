@@ -26,7 +26,7 @@ from dsgd_bench.analysis.stats.speedup_interval import (
 )
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
-from dsgd_bench.spec.cell import MISS_FACTOR
+from dsgd_bench.spec.cell import FREE_RIVALS, MISS_FACTOR
 from dsgd_bench.spec.trial import BudgetSpec, Trial
 from dsgd_bench.sweep.forms import Form, list_best_of_families, sort_by_time
 from dsgd_bench.sweep.priors import count_workers
@@ -155,9 +155,19 @@ class Race:
                 return
             pairs = self.attempts[all_reduce.leader], self.attempts[rivals.leader]
             ratios = [own.seconds / other.seconds for own, other in zip(*pairs)]  # noqa: B905
-            is_precise = estimate_speedup(ratios).factor <= PRECISION
+            interval = estimate_speedup(
+                ratios, comparisons=self._count_comparisons(rivals)
+            )
+            is_precise = interval.factor <= PRECISION
             if count >= max(min_seeds, MIN_SEEDS) and (is_precise or self._is_spent()):
                 return
+
+    def _count_comparisons(self, rivals: Side) -> int:
+        """Return the number for which the result will widen its interval."""
+        ran = [arm.form for arm, attempts in self.attempts.items() if attempts]
+        trials = [form.trial for form in ran if form in rivals.forms]
+        rows = {trial.cell.row or trial.algorithm.kind for trial in trials}
+        return math.ceil(len(rows) / FREE_RIVALS)
 
     def add_round(self, sides: Sequence[Side], count: int) -> Stage[None]:
         """Give each side's leader `count` seeds, and let it defend its place."""

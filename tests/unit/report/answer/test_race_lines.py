@@ -141,3 +141,13 @@ def test_plain_ddp_is_compared_although_no_rival_is_left():
         race_runs("allreduce-bucketed", "challenger", 40.0, 10.0, is_plain_ddp=True),
     )
     assert "about 2.0 times as fast as plain DDP. No rival has a time." in overview.lead
+
+
+@pytest.mark.parametrize(
+    ("added", "comparisons"), [(["dpsgd"], 1), (["dpsgd", "dsgt"], 2)]
+)
+def test_more_than_four_rivals_widen_the_interval(added, comparisons):
+    rows = [race_runs(kind, "challenger", 30.0) for kind in added]
+    result = single_verdict(*make_race(*[10.0] * 4), *rows).result
+    expected = estimate_speedup([x / 10 for x in BASELINE], comparisons=comparisons)
+    assert result.interval == pytest.approx(expected.bounds)
