@@ -1,7 +1,6 @@
 """The trials that stand for DDP with PyTorch's PowerSGD hook in a workload's race."""
 
 from collections.abc import Callable, Sequence
-from statistics import median
 from typing import Any
 
 from msgspec import structs
@@ -49,9 +48,10 @@ def predict_hooks(
 ) -> Stage[Probed]:
     """Probe the PowerSGD hook in the condition of some forms, if its links are slow."""
     flat = [form for form in forms if not form.trial.cell.is_per_node]
-    # Neither all-reduce nor a parameter server times an all-reduce on its own.
+    # A rival's communication can slow its gradients, which lowers its ratio. Neither
+    # all-reduce nor a parameter server times an all-reduce on its own.
     ratios = [form.transfer_ratio for form in flat if form.transfer_ratio]
-    ratio = median(ratios) if ratios else max(form.exposed_ratio for form in flat)
+    ratio = max(ratios or [form.exposed_ratio for form in flat])
     dtype, condition = flat[0].trial.problem.dtype, flat[0].condition
     ratio *= communication.sent_fraction({communication.KEY: "bfloat16"}, dtype)
     if ratio <= MIN_HOOK_RATIO:

@@ -46,6 +46,10 @@ RATE_RATIO, MAX_LEVEL = math.sqrt(2), 8
 MIN_GAIN = 0.05
 """The least gain in the logarithm of the time that is worth finding."""
 
+HOOK_STEP_COST = 0.1
+"""The gain in that logarithm for which the PowerSGD hook halves its accumulation. A
+step of PyTorch's hook, which the user gets, can cost more than one of our trials."""
+
 SPREADS = 1.5
 """The standard deviations by which a challenger may trail, and a budget may exceed the
 leader's time."""
@@ -268,7 +272,10 @@ class Race:
             elif own.is_miss:
                 lag = _compare_misses(own, other)
             lags.append(lag)
-        return statistics.fmean(lags)
+        halvings = 0.0
+        if arm.form.is_hook and leader.form.is_hook:
+            halvings = math.log2(leader.form.accumulation / arm.form.accumulation)
+        return statistics.fmean(lags) + HOOK_STEP_COST * halvings
 
     def _is_open(self, arm: Arm, leader: Arm) -> bool:
         """Return whether a challenger lacks a leader's seed, and could gain."""

@@ -1,5 +1,7 @@
 """DDP's PowerSGD hook as a challenger on all-reduce's side, from invented runs."""
 
+import math
+
 import pytest
 
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
@@ -9,6 +11,7 @@ from tests.support.runs import invented_runs
 from tests.support.runs.invented_runs import (
     GRADIENT_SECONDS,
     SWEEP,
+    TRAINING,
     Model,
     list_leaders,
     name_row,
@@ -69,6 +72,21 @@ def test_all_reduce_takes_the_lead_if_the_hook_needs_many_samples():
     first = [x for x in model.list_trials(Purpose.RACE) if name_row(x) != "sgp"]
     assert first[0].cell.is_ddp_hook
     assert len(list_leaders(answer, "allreduce")) == 4
+
+
+@pytest.mark.parametrize(("factor", "halves"), [(0.95, False), (0.8, True)])
+def test_it_takes_more_steps_only_for_a_clear_gain(factor, halves):
+    def find_accumulation(factor):
+        def alter(purpose, trial, run):
+            if purpose is not Purpose.RACE or not trial.cell.is_ddp_hook:
+                return run
+            seconds = factor ** -math.log2(trial.compute.accumulation)
+            return run._replace(seconds=seconds, samples=TRAINING)
+
+        answer = on_links(100, alter=alter).answer(base=WORKLOAD)
+        return list_leaders(answer, "powersgd")[0].compute.accumulation
+
+    assert (find_accumulation(factor) < find_accumulation(1.0)) == halves
 
 
 @pytest.mark.parametrize("stage", [Purpose.PROBES, Purpose.RACE])
