@@ -115,7 +115,7 @@ def the_constructor_accepts_every_plan():
             model = models[method.layout.is_sharded]
             inner = torch.optim.SGD(model.parameters(), 0.1)
             scope = {"model": model, "optimizer": inner, "dataset": range(999)}
-            scope["sequence_length"] = BATCH.sequence_tokens
+            scope |= {"loader": range(999), "sequence_length": BATCH.sequence_tokens}
             code = "\n".join(script.key_lines(Plan(method, BATCH)))
             if call := re.search(r"(?s)(from dsgd.*\n)with (.*) as optimizer:", code):
                 exec(f"{call[1]}optimizer = {call[2]}", scope)
