@@ -21,6 +21,10 @@ class StoppedError(LaunchError):
     """A search cannot go on now, and resumes if the command is repeated later."""
 
 
+class TrialError(DsgdError):
+    """A trial has failed, and the command cannot go on without it."""
+
+
 class FabricError(DsgdError):
     """The communication layer failed, or was used in a way that MPI forbids."""
 

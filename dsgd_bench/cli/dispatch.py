@@ -12,7 +12,7 @@ from dsgd_bench import __version__
 from dsgd_bench.cli import unknown_options
 from dsgd_bench.cli.arguments import Subparsers, format_section
 from dsgd_bench.cli.exit_codes import FAILED, INTERRUPTED, STOPPED, USAGE_ERROR
-from dsgd_bench.errors import ConfigError, DsgdError, StoppedError
+from dsgd_bench.errors import ConfigError, DsgdError, StoppedError, TrialError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
@@ -153,6 +153,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         return status
     except DsgdError as error:
         printing.print_stderr(f"dsgd-bench: {error}")
+        if isinstance(error, TrialError):
+            return FAILED
         return STOPPED if isinstance(error, StoppedError) else USAGE_ERROR
     except KeyboardInterrupt as interrupt:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # ignore a second Ctrl-C

@@ -251,6 +251,11 @@ def reference_to(name: str) -> str:
     return f"{location_of(name)}:{name.partition('@')[0]}"
 
 
+def format_name(name: str) -> str:
+    """Return a name for a message; a pinned one gets its file's name, not its hash."""
+    return repr(Path(reference_to(name)).name if is_trusted(name) else name)
+
+
 def sources_used_by(values: Iterable[Any]) -> dict[str, PluginSource]:
     """Return the sources of all plug-ins named in the given values, by hash."""
     sources = {}

@@ -99,7 +99,7 @@ class Countdown:
         for trial in trials:
             self.is_timed |= trial.benchmark is not None
             if (turn := _identify_turn(trial)) not in taken:
-                self._left.setdefault(turn, (trial, _estimate_seconds(trial)))
+                self._left.setdefault(turn, (trial, self._plan_seconds(trial)))
 
         # A resumed job also confirms the conditions whose trials have finished.
         durations = list(self._left.values())
@@ -138,9 +138,12 @@ class Countdown:
         self.discard(trial)
         self.done += 1
         if has_finished:
-            seconds = self._training_seconds.get(trial_id(trial))
-            self._done_seconds += seconds or _estimate_seconds(trial)
-            self.is_timed |= seconds is not None and self.done >= self.processes
+            self._done_seconds += self._plan_seconds(trial)
+            is_training = trial_id(trial) in self._training_seconds
+            self.is_timed |= is_training and self.done >= self.processes
+
+    def _plan_seconds(self, trial: Trial) -> float:
+        return self._training_seconds.get(trial_id(trial)) or _estimate_seconds(trial)
 
     def discard(self, trial: Trial) -> None:
         """Stop expecting a trial."""

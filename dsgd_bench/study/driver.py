@@ -30,8 +30,9 @@ from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.study.places import Execute
 from dsgd_bench.study.progress import format_label
 from dsgd_bench.study.ranks import stopping
-from dsgd_bench.study.reuse import disturbed_trials
+from dsgd_bench.study.reuse import disturbed_trials, review
 from dsgd_bench.study.reuse.disturbed_trials import has_ended
+from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.superseding import move_aside
 from dsgd_bench.study.run_reader import read_run
 from dsgd_bench.sweep import plan
@@ -87,6 +88,17 @@ class Place:
     reruns_disturbed: bool = False
     max_ranks: float = math.inf
     announce: Callable[[str], None] = printing.print_stderr
+
+
+def review_stored_runs(study: Study, results: Path, venue: Venue) -> None:
+    """Move aside the stale runs of a plan of several batches, and restore others.
+
+    Each batch reviews only its own folder. After a stop in the pilot, the answer would
+    still be that of other conditions.
+    """
+    is_stored = (results / study.name).exists()
+    if is_stored and not plan.has_one_batch(read_experiment(study)):
+        review.review_all_stages(study, results, venue)
 
 
 def run_sweep(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import numpy as np
 
-from dsgd_bench.errors import DsgdError
+from dsgd_bench.errors import TrialError
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.trace import trials as trial_folders
@@ -100,7 +100,7 @@ class Run(NamedTuple):
 Stage = Generator[Batch, Sequence[Run], Result]
 
 
-class FailedRunError(DsgdError):
+class FailedRunError(TrialError):
     """A run has failed, and going on without it could change the answer."""
 
     def __init__(self, failure: str) -> None:

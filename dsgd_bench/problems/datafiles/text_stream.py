@@ -21,8 +21,8 @@ SCAN_BYTES = 2**20
 """Number of bytes that are checked at a time."""
 
 ENCODING_REMEDY = (
-    'save it as UTF-8, or set problem.encoding to its encoding, such as "cp1252" or '
-    '"utf-16"'
+    'save it as UTF-8, or set problem.encoding to its encoding, such as "cp1252" '
+    '(Western European), "cp1250" (Central European), "cp1251" (Cyrillic) or "utf-16"'
 )
 
 OTHER_TEXT = {
@@ -103,6 +103,9 @@ class TextFile:
             As `open_binary`, or if the file is not text in that encoding.
         """
         decoder, lines = codecs.getincrementaldecoder(encoding)(), 1
+        remedy = ENCODING_REMEDY
+        if not codecs.lookup(encoding).name.startswith("utf-8"):
+            remedy = "correct problem.encoding, or remove it if the file is UTF-8"
         with open_binary(path) as stream:
             binary = file_types.describe(stream.read(file_types.HEAD_BYTES))
             stream.seek(0)
@@ -113,11 +116,11 @@ class TextFile:
                     if isinstance(error, UnicodeDecodeError):
                         lines += error.object.count(b"\n", 0, error.start)
                     fault = f"is not {encoding.upper()} at line {lines}"
-                    raise ConfigError(binary or f"{fault}: {ENCODING_REMEDY}") from None
+                    raise ConfigError(binary or f"{fault}: {remedy}") from None
                 lines += text.count("\n") + text.count("\r") - text.count("\r\n")
                 if nul:  # UTF-16 without a byte order mark is often valid UTF-8
                     fault = f"has a NUL character at line {lines}"
-                    raise ConfigError(binary or f"{fault}: {ENCODING_REMEDY}")
+                    raise ConfigError(binary or f"{fault}: {remedy}")
         return cls(path, encoding, lines)
 
     @contextmanager

@@ -175,7 +175,7 @@ class TorchProblem(ProblemExtras):
         )
         self._autotuning = Autotuning()
         self._task = task = self._build_task(module, data, shape, arguments or {})
-        self._subject = f"problem setting {task.key} = {module!r}"
+        self._subject = f"problem setting {task.key} = {loader.format_name(module)}"
         self.samples = len(task.train)
         self.held: int | None = len(task.validation or ())
         self.data_bytes, self.labels = task.data_bytes, task.labels

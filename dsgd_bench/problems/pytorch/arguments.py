@@ -94,7 +94,7 @@ def find_workload(name: str) -> Callable[..., Any]:
     function: Callable[..., Any] = _load_with_flags(name)
     if not callable(function):
         raise ConfigError(
-            f"problem setting workload is {name!r}, which is a "
+            f"problem setting workload is {loader.format_name(name)}, which is a "
             f"{type(function).__name__}; name a function that returns a Workload"
         )
     return function
@@ -123,8 +123,9 @@ def _workload_settings(name: str) -> Keys:
     keys = {key: keys[key] for key in keys if key not in WORKLOAD_ARGUMENTS}
     for key in keys.keys() & RESERVED_NAMES:
         raise ConfigError(
-            f"problem setting workload = {name!r} has an argument named {key}, but "
-            f"problem.{key} is a key of every study: rename the argument"
+            f"problem setting workload = {loader.format_name(name)} has an argument "
+            f"named {key}, but problem.{key} is a key of every study: rename the "
+            "argument"
         )
     return keys
 

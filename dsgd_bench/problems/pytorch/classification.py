@@ -194,8 +194,9 @@ class ClassificationTask:
         else:
             output = f"type {type(logits).__name__}"
         mode = "training" if self.module.training else "evaluation"
+        name = loader.format_name(self._name)
         raise ConfigError(
-            f"problem setting module = {self._name!r} returns {output} for "
+            f"problem setting module = {name} returns {output} for "
             f"{labels[0]} samples in {mode} mode; it must return logits of shape "
             f"{(*labels, self._classes)} in both modes, as one tensor or as the "
             "attribute or key 'logits'"
@@ -223,8 +224,9 @@ class RegressionTask(ClassificationTask):
 
     def _check_logits(self, logits: object, labels: tuple[int, ...]) -> None:
         if getattr(logits, "shape", None) not in (labels, (*labels, 1)):
+            name = loader.format_name(self._name)
             raise ConfigError(
-                f"problem setting module = {self._name!r} must return one value per "
+                f"problem setting module = {name} must return one value per "
                 f"sample for regression: a tensor of shape {(*labels, 1)}"
             )
 

@@ -52,8 +52,8 @@ def build_module(
     passed = {key: available[key] for key in available if key in declared}
     for key in (arguments or {}).keys() - declared.keys():
         raise ConfigError(
-            f"problem 'torch' has no setting {key!r}, and module = {name!r} has no "
-            "such argument: remove it"
+            f"problem 'torch' has no setting {key!r}, and module = "
+            f"{loader.format_name(name)} has no such argument: remove it"
         )
     seed_generators(seed)
     try:
@@ -61,7 +61,7 @@ def build_module(
             module = build(**passed, **(arguments or {}))
     except Exception as error:  # it is the user's code
         raise ConfigError(
-            f"problem setting module = {name!r} failed with "
+            f"problem setting module = {loader.format_name(name)} failed with "
             f"{loader.describe_exception(error)}{loader.format_place(error)}; it "
             "receives shape and classes if it declares them, and other arguments need "
             "a default or a value in [problem]"
@@ -102,15 +102,16 @@ def find_factory(name: str) -> Callable[..., Any]:
     build = load_recording_flags(name)
     if not callable(build):
         raise ConfigError(
-            f"problem setting module is {name!r}, which is a {type(build).__name__}; "
-            "name a function or class that returns a torch.nn.Module"
+            f"problem setting module is {loader.format_name(name)}, which is a "
+            f"{type(build).__name__}; name a function or class that returns a "
+            "torch.nn.Module"
         )
     return build  # type: ignore[no-any-return]
 
 
 def check_module(module: Any, name: str, setting: str = "module") -> None:
     """Reject a module whose parameters cannot form one real vector on one device."""
-    subject = f"problem setting {setting} = {name!r}"
+    subject = f"problem setting {setting} = {loader.format_name(name)}"
     if not isinstance(module, torch.nn.Module):
         raise ConfigError(
             f"{subject} returns a {type(module).__name__}; it "

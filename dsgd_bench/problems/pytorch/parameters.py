@@ -14,6 +14,7 @@ import torch
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.memory import ParameterViews
 
 ALIGNMENT_BYTES = 16
@@ -53,7 +54,7 @@ class ParameterGuard:
         key: str = "module",
     ) -> None:
         self._module, self._views = module, views
-        self._subject = f"problem setting {key} = {setting!r}"
+        self._subject = f"problem setting {key} = {loader.format_name(setting)}"
         named = dict(module.named_parameters())
         self.names = [name for name, p in named.items() if p.requires_grad]
         self._frozen = {name: p for name, p in named.items() if not p.requires_grad}

@@ -25,9 +25,8 @@ class UserCode:
 
     def error(self, fault: str, remedy: str) -> ConfigError:
         """Return an error that names the workload."""
-        return ConfigError(
-            f"problem setting {self._key} = {self._name!r} {fault}: {remedy}"
-        )
+        name = loader.format_name(self._name)
+        return ConfigError(f"problem setting {self._key} = {name} {fault}: {remedy}")
 
     @contextmanager
     def running(

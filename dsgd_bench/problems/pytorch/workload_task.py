@@ -327,7 +327,7 @@ class WorkloadTask:
 
     def input_advice(self) -> tuple[str, str]:
         """Return a description of the inputs, and a remedy if the model fails."""
-        return "its samples", "make the model accept these inputs"
+        return "its samples", "fix the error in the model or in its inputs"
 
     def prediction(self, output: Any) -> Any:
         """Return the logits or the output; a tensor gets the model's element type."""

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from dsgd_bench.analysis.decision.result import Basis, Outcome
+from dsgd_bench.analysis.metrics.disturbance import DISTURBED
 from dsgd_bench.report.answer import names, race_lines, result_lines
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.tables.numbers import format_range
@@ -150,4 +151,8 @@ def _describe_no_lead(columns: Sequence[Column]) -> str:
         return "No rival has a time."
     if outcomes == {Outcome.UNOPPOSED}:
         return "There is only one algorithm to rank, so there is no comparison."
+    disturbed = [DISTURBED in column.verdict.doubts for column in columns]
+    if Outcome.UNRELIABLE in outcomes and any(disturbed):
+        because = "because" if all(disturbed) else "partly because"
+        return f"There is no result, {because} the machine was disturbed."
     return "There is no result."

@@ -24,7 +24,13 @@ import msgspec
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import step
-from dsgd_bench.errors import ConfigError, DsgdError, InstallationError, LaunchError
+from dsgd_bench.errors import (
+    ConfigError,
+    DsgdError,
+    InstallationError,
+    LaunchError,
+    TrialError,
+)
 from dsgd_bench.fabric.mpi import initialization, job_cache
 from dsgd_bench.host import (
     environment,
@@ -569,7 +575,8 @@ def abort_job(fabric: "MpiFabric", error: Exception) -> None:
         printing.print_stderr(f"dsgd-bench: {error}")
     else:
         printing.print_traceback(error)
-    fabric.abort(EXIT_INVALID if isinstance(error, DsgdError) else EXIT_FAILED)
+    is_invalid = isinstance(error, DsgdError) and not isinstance(error, TrialError)
+    fabric.abort(EXIT_INVALID if is_invalid else EXIT_FAILED)
 
 
 def report_failure(

@@ -16,7 +16,7 @@ from msgspec import structs
 from dsgd_bench.config import inputs
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io import printing
-from dsgd_bench.io.phrases import inflect, pluralize
+from dsgd_bench.io.phrases import inflect, join_names, pluralize
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import first_rank
@@ -34,6 +34,9 @@ _reviewed: dict[Path, tuple[Venue, bool | None]] = {}
 """The folders that this command has judged, so that it repeats none twice. Each has its
 venue and whether models were requested, or None if its trial was not."""
 
+disturbed_repeats: list[TrialFolder] = []
+"""The latest repeats of this command, in any batch, that were all disturbed again."""
+
 
 @dataclass
 class Review:
@@ -50,6 +53,7 @@ def begin_command(study: Study, results: Path) -> Study:
     Inside an MPI job, this is collective.
     """
     _reviewed.clear()
+    disturbed_repeats.clear()
     rule.forget()
     if not (study.tables and any(trial.sources for trial in study.trials)):
         return study
@@ -82,6 +86,14 @@ def review(planned: Sequence[Trial], folder: Path, venue: Venue) -> None:
         printing.print_stderr(line)
 
 
+def review_all_stages(study: Study, results: Path, venue: Venue) -> None:
+    """Apply `review` to the runs of all stages, before a plan has chosen its trials."""
+    folder = results / study.name
+    found = _review(study.trials, folder, venue, dry_run=False, are_examples=True)
+    for line in found.lines:
+        printing.print_stderr(line)
+
+
 def review_for_jobs(
     planned: Sequence[Trial], folder: Path, machine: Machine, *, dry_run: bool
 ) -> Review:
@@ -100,22 +112,29 @@ def review_for_jobs(
 
 
 def _review(
-    planned: Sequence[Trial], folder: Path, venue: Venue, *, dry_run: bool
+    planned: Sequence[Trial],
+    folder: Path,
+    venue: Venue,
+    *,
+    dry_run: bool,
+    are_examples: bool = False,
 ) -> Review:
     examples = {_identify_problem(trial): trial for trial in reversed(planned)}
+    parents = [folder / PROBES, folder / SEARCHES, folder]
+    if are_examples:
+        planned, parents = (), [folder / PILOT_RUNS, *parents]
     places, result = TrialLocator(folder), Review()
     own = {places.of(trial).path: trial for trial in planned}
     undecided: list[TrialFolder] = []
-    has_changed = False
-    for parent in folder / PROBES, folder / SEARCHES, folder:
-        reviewer = _FolderReview(parent, venue, dry_run, result)
+    reviewer = _FolderReview(venue, dry_run, result)
+    for parent in parents:
+        reviewer.find_earlier(parent)
         for place, trial in _pair_with_trials(parent, own, examples, venue):
             if reviewer.judge(place, trial, is_planned=place.path in own):
                 undecided.append(place)
-        result.lines += reviewer.describe()
-        has_changed |= reviewer.has_changed
+    result.lines += reviewer.describe()
     # The forms and omissions of trials that never ran follow from the other runs.
-    for place in undecided if has_changed else ():
+    for place in undecided if reviewer.has_changed else ():
         if dry_run or move_aside(place, lambda x: not x.ready.exists()):
             result.stale.add(place.name)
     if result.stale and not dry_run and folder.name not in NOUNS:
@@ -144,23 +163,23 @@ def _pair_with_trials(
 
 
 class _FolderReview:
-    """The review of the trials, the probes or the search runs of a study."""
+    """The review of the runs in a study's folder and its subfolders."""
 
-    def __init__(
-        self, parent: Path, venue: Venue, dry_run: bool, result: Review
-    ) -> None:
-        self._parent, self._venue = parent, venue
-        self._dry_run, self._result = dry_run, result
-        self._changes: Counter[tuple[str, bool]] = Counter()
-        self._restored = 0
-        self._earlier: dict[str, list[TrialFolder]] = defaultdict(list)
+    def __init__(self, venue: Venue, dry_run: bool, result: Review) -> None:
+        self._venue, self._dry_run, self._result = venue, dry_run, result
+        self._changes: dict[Path, tuple[str, bool]] = {}
+        self._restored: list[Path] = []
+        self._earlier: dict[Path, list[TrialFolder]] = defaultdict(list)
+
+    def find_earlier(self, parent: Path) -> None:
+        """Look up the runs that could return to their places in a folder."""
         for found in reversed(trials.find(parent / STALE)):
-            self._earlier[found.name].append(found)
+            self._earlier[parent / found.name].append(found)
 
     @property
     def has_changed(self) -> bool:
         """Whether any run has been exchanged for one with other results."""
-        changes = {change for change, _ in self._changes}
+        changes = {change for change, _ in self._changes.values()}
         return bool(self._restored or changes - {rule.UNSAVED})
 
     def judge(self, place: TrialFolder, trial: Trial, *, is_planned: bool) -> bool:
@@ -181,14 +200,14 @@ class _FolderReview:
             is_stale = partial(rule.find_change, trial, venue=self._venue)
             if not (self._dry_run or move_aside(place, is_stale, STALE)):
                 return False  # another process is running it
-            self._changes[change, is_planned] += 1
+            self._changes[place.path] = change, is_planned
             self._result.stale.add(name)
-        for earlier in self._earlier[place.name]:
+        for earlier in self._earlier[place.path]:
             if not rule.find_change(trial, earlier, self._venue):
                 is_finished = earlier.ready.exists()
                 if self._dry_run or restore(earlier, place):
-                    self._restored += 1
-                    self._changes -= Counter([(change, is_planned)])
+                    self._restored.append(place.path)
+                    self._changes.pop(place.path, None)
                     if is_finished:
                         self._result.stale.discard(name)
                         self._result.restored.add(name)
@@ -203,16 +222,31 @@ class _FolderReview:
 
     def describe(self) -> Iterator[str]:
         """Yield lines that say how many runs are moved, and why."""
-        noun, aside = NOUNS.get(self._parent.name, "trial"), self._parent / STALE
+        by_change = defaultdict(list)
+        for path, (change, _) in self._changes.items():
+            by_change[change].append(path)
         verb = "the jobs move" if self._dry_run else "moved"
-        for (change, is_planned), count in self._changes.items():
-            effect = "must run again" if is_planned else "cannot count"
+        for change, paths in by_change.items():
+            are_planned = all(self._changes[path][1] for path in paths)
+            effect = "must run again" if are_planned else "cannot count"
+            runs = _count_runs(paths).replace(" ", " stored ", 1)
             yield (
-                f"dsgd-bench: {pluralize(count, f'stored {noun}')} {effect}, because "
-                f"{change}; {verb} the {inflect('result', count)} to {aside}"
+                f"dsgd-bench: {runs} {effect}, because {change}; "
+                f"{verb} the {inflect('result', len(paths))} to {_name_stale(paths)}"
             )
-        if self._restored:
+        if paths := self._restored:
             yield (
                 f"dsgd-bench: {'would restore' if self._dry_run else 'restored'} "
-                f"{pluralize(self._restored, noun)} of today's conditions from {aside}"
+                f"{_count_runs(paths)} of today's conditions from {_name_stale(paths)}"
             )
+
+
+def _count_runs(paths: Sequence[Path]) -> str:
+    """Return "7 probes and 1 trial", or the like."""
+    counts = Counter(NOUNS.get(path.parent.name, "trial") for path in paths)
+    return join_names([pluralize(count, noun) for noun, count in counts.items()])
+
+
+def _name_stale(paths: Sequence[Path]) -> str:
+    parent, *others = {path.parent for path in paths}
+    return f"{STALE} in their folders" if others else str(parent / STALE)

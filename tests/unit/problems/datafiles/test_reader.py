@@ -175,7 +175,7 @@ def test_another_encoding_must_be_named(load, pack, encoding, word, fault):
         (CSV, "ansi-1252", 'unknown encoding "ansi-1252"'),
         (CSV, "base64", "unknown encoding"),
         (CSV, "", "unknown encoding"),
-        (CSV, "ascii", "is not ASCII at line 18"),
+        (CSV, "ascii", "is not ASCII at line 18: correct "),
         (CSV.encode("utf-16-le"), "utf-16", "is not UTF-16 at line 1"),
         (CSV.encode() + b"\xc3", "utf-8", "is not UTF-8 at line 26"),
         ("0 1:1\n1 1:2\n".encode("utf-16"), "utf-16", "is not a CSV file"),

@@ -82,7 +82,8 @@ def test_every_format_has_the_finding_then_times_then_notes_then_each_caveat_onc
     study = make_sweep(disturbance=Disturbance(0.9, 0.9, "other processes"))
     brief, *full = texts_of(study)
     for text in (brief, *full):
-        parts = "There is no result.", "Seconds to reach", "Next", "Do not rely on this"
+        lead = "There is no result, because the machine was disturbed."
+        parts = lead, "Seconds to reach", "Next", "Do not rely on this"
         places = [text.index(part) for part in parts]
         assert places == sorted(places)
         assert "No result, because the machine was disturbed" in text

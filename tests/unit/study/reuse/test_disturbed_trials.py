@@ -8,7 +8,7 @@ import dsgd_bench as db
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import outcomes, runner
 from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.study.reuse import disturbed_trials
+from dsgd_bench.study.reuse import disturbed_trials, review
 from tests.support.runs import synthetic
 
 STUDY = {
@@ -24,7 +24,10 @@ STUDY = {
 )
 def test_disturbed_trials_run_once_more(disturbed, repeated, tmp_path, monkeypatch):
     monkeypatch.delenv(disturbed_trials.PATIENCE_VARIABLE)
-    study, order = db.read_study(STUDY), []
+    monkeypatch.setattr(review, "disturbed_repeats", [])
+    study, order, counts = db.read_study(STUDY), [], []
+    display = SilentDisplay()
+    display.starting = lambda _, *count: counts.append(count)
 
     def execute(job, folder):
         trace = synthetic.make_trace(job.trial)
@@ -39,10 +42,15 @@ def test_disturbed_trials_run_once_more(disturbed, repeated, tmp_path, monkeypat
         folder.ready.touch()
         return outcomes.FINISHED
 
-    def run():
-        return runner.run_study(study, Machine(), tmp_path, SilentDisplay(), execute)
+    def run(results=tmp_path):
+        return runner.run_study(study, Machine(), results, display, execute)
 
     assert run().finished == 5
     assert order[5:] == [order[index] for index in repeated]
     assert len(list(tmp_path.glob("*/_superseded/*/READY"))) == len(repeated)
     assert run().finished == 0
+    total = 5 + len({*disturbed} & {*range(5)})
+    assert counts[5:] == [(6 + index, total) for index in range(len(repeated))]
+
+    run(tmp_path / "next batch")
+    assert len(order) == 10 + len(repeated)

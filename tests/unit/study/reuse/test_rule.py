@@ -16,7 +16,7 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import plan
+from dsgd_bench.study import driver, plan
 from dsgd_bench.study.reuse import review, rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.trace import revision
@@ -98,6 +98,27 @@ def test_an_edit_repeats_the_trial_and_undoing_it_restores_it(name, reason, caps
     Path(name).write_bytes(original)
     assert simulate() == first
     assert "must run again" not in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("project")
+def test_an_edit_moves_the_answer_before_the_first_batch_of_a_plan(monkeypatch, capsys):
+    simulate()
+    (trial,) = Path("results/study").glob("*/READY")
+    shutil.copytree(trial.parent, Path("results/study/_pilot", trial.parent.name))
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(driver.plan, "has_one_batch", lambda _: False)
+    monkeypatch.setattr(driver, "run_sweep", interrupt)
+    for scale in "3.0", "1":
+        Path("scale.txt").write_text(scale)
+        with pytest.raises(KeyboardInterrupt):
+            simulate()
+        assert trial.exists() == (scale == "1")
+    moved, restored = capsys.readouterr().err.splitlines()[-2:]
+    assert "1 stored pilot run and 1 trial cannot count, because scale.txt" in moved
+    assert "restored 1 pilot run and 1 trial" in restored
 
 
 @pytest.mark.usefixtures("project")

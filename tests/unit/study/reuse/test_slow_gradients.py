@@ -79,6 +79,7 @@ def test_the_report_warns(tmp_path):
 )
 def test_a_race_repeats_a_slow_run_once(slow, seeds, tmp_path, monkeypatch):
     monkeypatch.delenv(disturbed_trials.PATIENCE_VARIABLE)
+    monkeypatch.setattr(disturbed_trials.review, "disturbed_repeats", [])
     trained, received = [], []
 
     def train(job, folder):

@@ -1,0 +1,22 @@
+"""The messages and the exit status for a fault of the user's code."""
+
+from dsgd_bench.cli import dispatch
+from dsgd_bench.cli.commands import simulate
+from dsgd_bench.sweep.stages import FailedRunError
+
+
+def test_an_error_names_the_users_function_and_no_shipped_study(tmp_path, capsys):
+    (tmp_path / "own.py").write_text("make = 1\n")
+    assert (
+        dispatch.main(["plan", "sweep", "--workload", f"{tmp_path}/own.py:make"]) == 2
+    )
+    error = capsys.readouterr().err
+    assert error.startswith("dsgd-bench: problem setting workload is 'own.py:make'")
+
+
+def test_a_failed_run_of_a_plan_has_the_status_of_a_failed_trial(monkeypatch):
+    def fail(_):
+        raise FailedRunError("the model broke")
+
+    monkeypatch.setattr(simulate, "_read_study", fail)
+    assert dispatch.main(["simulate", "sweep"]) == 1
