@@ -7,9 +7,8 @@ from dsgd_bench.sweep.stages import FailedRunError
 
 def test_an_error_names_the_users_function_and_no_shipped_study(tmp_path, capsys):
     (tmp_path / "own.py").write_text("make = 1\n")
-    assert (
-        dispatch.main(["plan", "sweep", "--workload", f"{tmp_path}/own.py:make"]) == 2
-    )
+    workload = f"{tmp_path}/own.py:make"
+    assert dispatch.main(["plan", "sweep", "--workload", workload]) == 2
     error = capsys.readouterr().err
     assert error.startswith("dsgd-bench: problem setting workload is 'own.py:make'")
 
