@@ -157,7 +157,14 @@ def _pair_with_trials(
         # A race asks for a review before each of its many small batches.
         is_known = path in pairs or _reviewed.get(path.absolute(), [None])[0] == venue
         stored = trials.read_trial(found) if is_direct and not is_known else None
-        if stored and (example := examples.get(_identify_problem(stored))):
+        if stored is None:
+            continue
+        example = examples.get(_identify_problem(stored))
+        # An edit gives new ids, but until a plan has its trials, the old ones answer.
+        for other in () if own or example else examples.values():
+            if workloads.find_edited_input(other, stored):
+                example = other
+        if example:
             pairs[path] = example
     return [(TrialFolder(path), trial) for path, trial in pairs.items()]
 

@@ -93,6 +93,8 @@ def find_change(trial: Trial, folder: TrialFolder, venue: Venue) -> str:
     if stored is None:
         return ""
     is_own, facts = trial_id(stored) == trial_id(trial), _read_provenance(folder)
+    if not is_own and (path := workloads.find_edited_input(trial, stored)):
+        return f"{printable(path)} has changed"
     change = ""
     if not stored.network:
         change = _compare_machines(stored, folder, venue)

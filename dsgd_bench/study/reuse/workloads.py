@@ -75,6 +75,16 @@ def identify(trial: Trial) -> bytes:
     return msgspec.json.encode(table, order="sorted")
 
 
+def find_edited_input(trial: Trial, stored: Trial) -> str:
+    """Return a file that two trials' problem names, if it had other contents; or ""."""
+    if trial.problem == stored.problem:
+        before = {x.path: x.sha256 for x in stored.inputs if x.section == "problem"}
+        for file in trial.inputs:
+            if before.get(file.path, file.sha256) != file.sha256:
+                return file.path
+    return ""
+
+
 def describe(trial: Trial, seed: int | None = None) -> WorkloadRecord:
     """Return the record of a trial's problem, by default for any seed.
 

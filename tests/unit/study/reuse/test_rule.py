@@ -101,7 +101,12 @@ def test_an_edit_repeats_the_trial_and_undoing_it_restores_it(name, reason, caps
 
 
 @pytest.mark.usefixtures("project")
-def test_an_edit_moves_the_answer_before_the_first_batch_of_a_plan(monkeypatch, capsys):
+@pytest.mark.parametrize("name", ["scale.txt", "rows.csv"])
+def test_an_edit_moves_the_answer_before_a_plan_starts(name, monkeypatch, capsys):
+    if name == "rows.csv":  # its hash is part of the trial's id
+        Path(name).write_text("x,y\n" + "1.5,a\n2.5,b\n" * 80)
+        monkeypatch.setitem(STUDY, "problem", {"kind": "softmax", "file": name})
+    original = Path(name).read_text()
     simulate()
     (trial,) = Path("results/study").glob("*/READY")
     shutil.copytree(trial.parent, Path("results/study/_pilot", trial.parent.name))
@@ -111,13 +116,15 @@ def test_an_edit_moves_the_answer_before_the_first_batch_of_a_plan(monkeypatch, 
 
     monkeypatch.setattr(driver.plan, "has_one_batch", lambda _: False)
     monkeypatch.setattr(driver, "run_sweep", interrupt)
-    for scale in "3.0", "1":
-        Path("scale.txt").write_text(scale)
+    for text in original.replace("1", "3"), original:
+        Path(name).write_text(text)
         with pytest.raises(KeyboardInterrupt):
             simulate()
-        assert trial.exists() == (scale == "1")
-    moved, restored = capsys.readouterr().err.splitlines()[-2:]
-    assert "1 stored pilot run and 1 trial cannot count, because scale.txt" in moved
+        assert trial.exists() == (text == original)
+    lines = capsys.readouterr().err.splitlines()
+    moved, restored = [line for line in lines if "_superseded" in line]
+    assert "1 stored pilot run and 1 trial cannot count, because " in moved
+    assert f"{name} has changed" in moved
     assert "restored 1 pilot run and 1 trial" in restored
 
 
