@@ -11,6 +11,8 @@ from dsgd_bench.spec.trial import Trial
 HEADINGS = {"rate": "learning rate, momentum", "budget": "budget", "target": "target"}
 
 NOTES = (
+    "The learning rate is the one that the workers applied. The CSV files have"
+    " optimizer.lr, from which it follows by optimizer.scaling.",
     "A value that you write has priority, followed by our searches, the pilot and the"
     " default. With --critical-batch, the values are fitted to our searches.",
     "Writing the learning rate or the momentum gives the other its default. A written"

@@ -26,7 +26,8 @@ class Timing(NamedTuple):
     """A probe's mean seconds per step, gradient and update, and of one all-reduce.
 
     `group` is the part of a step that the transfers within a worker take, and
-    `epoch_samples` the size of the training set.
+    `epoch_samples` the size of the training set. If it `is_disturbed`, other processes
+    have delayed the ranks, and the times can be several times too long.
     """
 
     step: float
@@ -35,6 +36,7 @@ class Timing(NamedTuple):
     all_reduce: float | None
     group: float = 0.0
     epoch_samples: float = 1.0
+    is_disturbed: bool = False
 
 
 class Probe(NamedTuple):
@@ -69,6 +71,7 @@ def read_probe(folder: TrialFolder) -> Probe:
     group = float(np.nanmean(transfers[kept])) if is_grouped else 0.0
     all_reduce = run.target.all_reduce
     timing = Timing(step, gradient, update, all_reduce, group, trace.epoch_samples)
+    timing = timing._replace(is_disturbed=bool(run.times.disturbance))
     return Probe(run, timing, bool(has_stalled))
 
 

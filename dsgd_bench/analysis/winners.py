@@ -1,7 +1,6 @@
 """The times by which the rows of a condition are ranked."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary, share_seeds
@@ -25,11 +24,6 @@ def median_seconds(summary: ConfigSummary) -> float:
         time = group.time_per_epoch
         failed = any(summary.group.statuses[status] for status in FAILED_STATUSES)
     return inf if time is None or failed else time.value
-
-
-def median_of_all_runs(summary: ConfigSummary) -> float:
-    """Return `median_seconds` over all of a configuration's own seeds."""
-    return median_seconds(replace(summary, shared=None))
 
 
 def median_of_pair(first: ConfigSummary, other: ConfigSummary) -> tuple[float, float]:

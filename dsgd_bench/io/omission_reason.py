@@ -78,5 +78,8 @@ FAILURE_CAUSE = "failure"
 CLEARLY_FASTER = "is clearly faster"
 """The end of the reason for a form that loses to its row's other group size."""
 
+NO_PREDICTION = "the searches do not predict that this form reaches the target"
+"""The start of the reason for a form that may be fast, but is expected to miss."""
+
 IDLE_LINKS = OmissionReason.create("pilot", "the model does not load the links")
 """The reason for a form for large messages that probes show to be needless."""

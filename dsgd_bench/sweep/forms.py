@@ -44,6 +44,8 @@ class Form:
         `Experiment.identify_condition` of its candidate, before the pilot's values.
     is_required : bool
         Whether its family trains whatever the prediction is.
+    has_disturbed_probe : bool
+        Whether other processes have delayed the probe from which `pace` follows.
     """
 
     trial: Trial
@@ -55,6 +57,7 @@ class Form:
     exposed_ratio: float = 0.0
     condition: Hashable = None
     is_required: bool = False
+    has_disturbed_probe: bool = False
 
     @property
     def seconds(self) -> float:
@@ -88,7 +91,8 @@ class Form:
 
     def omit(self, detail: str, cause: str = PILOT_CAUSE) -> Omitted:
         """Return the record that it does not train."""
-        cell = structs.replace(self.trial.cell, throughput=1 / self.pace)
+        throughput = 0.0 if self.has_disturbed_probe else 1 / self.pace
+        cell = structs.replace(self.trial.cell, throughput=throughput)
         trial = structs.replace(self.trial, cell=cell)
         return Omitted(trial, OmissionReason.create(cause, detail))
 

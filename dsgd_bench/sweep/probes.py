@@ -213,6 +213,7 @@ def _predict(
         exposed_ratio=exposed_ratio,
         condition=condition,
         is_required=_is_required(trial, experiment),
+        has_disturbed_probe=timing.is_disturbed,
     )
 
 

@@ -9,7 +9,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.config.cells.forms import MIN_LOADED_RATIO
-from dsgd_bench.io.omission_reason import CLEARLY_FASTER, IDLE_LINKS
+from dsgd_bench.io.omission_reason import CLEARLY_FASTER, IDLE_LINKS, NO_PREDICTION
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.sweep.forms import Form, group_by, sort_by_time
 from dsgd_bench.sweep.stages import Omitted
@@ -74,13 +74,14 @@ def select_contenders(forms: Sequence[Form]) -> Selection:
 
 def explain_omission(form: Form, best: Form) -> Omitted:
     """Return the record that a form is predicted to lose to the best of its side."""
+    is_disturbed = form.has_disturbed_probe or best.has_disturbed_probe
+    doubt = ", but the machine disturbed the probes" if is_disturbed else ""
     if form.seconds == math.inf:
-        return form.omit(
-            "the searches do not predict that this form reaches the target"
-        )
+        return form.omit(NO_PREDICTION + doubt)
     side = "all-reduce" if form.is_all_reduce else "rival"
     ratio = form.seconds / best.seconds
-    return form.omit(f"probes predict {ratio:.2f} times the time of the best {side}")
+    detail = f"probes predict {ratio:.2f} times the time of the best {side}"
+    return form.omit(detail + doubt)
 
 
 def _list_idle(forms: Sequence[Form]) -> list[Form]:

@@ -45,6 +45,7 @@ class Remedy(StrEnum):
 
     CONFIRM = "confirm"
     ESTIMATE = "estimate"
+    RACE = "race"
     REPEATS = "repeats"
 
 

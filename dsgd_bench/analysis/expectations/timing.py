@@ -33,7 +33,7 @@ from dsgd_bench.analysis.expectations.findings import (
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.stats.paired import compare_pairs
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 
 MAX_WAITING_FRACTION = 0.05
 """Largest fraction of time spent waiting that still counts as not waiting."""
@@ -189,7 +189,7 @@ def _with_reference(
     """Compare with AllReduce-SGD's fastest form if the plain one did not run."""
     if summary.reference or not (forms := _list_references(summary, summaries)):
         return summary
-    reference = min(forms, key=median_of_all_runs).group
+    reference = min(forms, key=median_seconds).group
     pairs = pair_by_repeat(summary.group.runs, reference.runs, censored_time_to_target)
     comparison = compare_pairs(pairs)
     ratio = comparison.ratio if comparison else None

@@ -128,6 +128,7 @@ def list_size_scans(columns: Sequence[Column]) -> list[list[Column]]:
 
 def find_scans(columns: Sequence[Column]) -> list[Scan]:
     """Return the scans worth stating, with only the points that have a result."""
+    columns = [column for column in columns if not column.verdict.is_unraced]
     if not columns:
         return []
     shown = select_columns(columns)

@@ -10,7 +10,7 @@ from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import omitted_rows, table
-from dsgd_bench.report.answer.grid import Column
+from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.report.answer.names import name_baseline
 from dsgd_bench.report.answer.race_lines import PLAIN_DDP
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
@@ -124,23 +124,25 @@ def describe_marks(columns: Sequence[Column]) -> str:
         sentences.append(
             f"{table.FEWER_SEEDS} marks a time from fewer seeds, which may be luck."
         )
-    if _shows_prediction(columns, rows):
-        sentences.append(omitted_rows.EXPLANATION)
+    if bracketed := _list_bracketed(columns, rows):
+        sentences.append(omitted_rows.explain_brackets(bracketed))
     elif any(form.throughput for column in columns for form in column.omitted):
         sentences.append(omitted_rows.REASON)
     return " ".join(sentences)
 
 
-def _shows_prediction(columns: Sequence[Column], rows: table.Rows) -> bool:
-    """Return whether an omitted form fills a cell of the table."""
-    rows = table.add_untrained_rivals(columns, rows)
+def _list_bracketed(
+    columns: Sequence[Column], rows: table.Rows
+) -> list[tuple[OmittedForm, Column]]:
+    """Return the omitted forms that fill a cell of the table."""
+    rows, forms = table.add_untrained_rivals(columns, rows), []
     for index, column in enumerate(_name_plain_forms(columns)):
         for form in column.omitted:
             if form.reason.cause == FAILURE_CAUSE:
                 continue
             if form.name in rows and rows[form.name][index] is None:
-                return True
-    return False
+                forms.append((form, column))
+    return forms
 
 
 def _has_forms(columns: Sequence[Column]) -> bool:

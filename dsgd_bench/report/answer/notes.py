@@ -111,6 +111,7 @@ def describe_forms(rows: Sequence[ConfigSummary]) -> str:
 
 def describe_scaling(columns: Sequence[Column]) -> str:
     """Return one sentence on the gains from more nodes, and on any loss from them."""
+    columns = [column for column in columns if not column.verdict.is_unraced]
     clauses = [_describe_gains(columns), _describe_negative_scaling(columns)]
     text = "; ".join(filter(None, clauses))
     return f"{capitalize(text)}." if text else ""

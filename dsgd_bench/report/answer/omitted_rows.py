@@ -11,18 +11,32 @@ from dsgd_bench.io.omission_reason import (
     CLEARLY_FASTER,
     FAILURE_CAUSE,
     IDLE_LINKS,
+    NO_PREDICTION,
     OmissionReason,
 )
 from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.spec.trial import Trial
 
+NO_NUMBER = "[omitted]"
+
 REASON = "Forms were skipped if a short speed test predicted that they lose."
 
-EXPLANATION = (
-    "Brackets mark skipped algorithms, whose speed and usual need for samples predict"
-    " that they lose. Instead of a time, they show the predicted samples per second,"
-    " with the best all-reduce as 100 %."
-)
+
+def explain_brackets(cells: Sequence[tuple[OmittedForm, Column]]) -> str:
+    """Return the legend of the cells that some omitted forms fill."""
+    text = (
+        "Brackets mark skipped algorithms, whose speed and usual need for samples"
+        " predict that they lose"
+    )
+    if any(form.reason.detail.startswith(NO_PREDICTION) for form, _ in cells):
+        text += ", or do not predict that they reach the target"
+    text += (
+        ". Instead of a time, they show the predicted samples per second, with the best"
+        " all-reduce as 100 %"
+    )
+    if any(format_prediction([form], column) == NO_NUMBER for form, column in cells):
+        text += ", unless a disturbance or a failure makes that unreliable"
+    return f"{text}."
 
 
 def list_untrained_rows(
@@ -96,7 +110,7 @@ def format_prediction(forms: Sequence[OmittedForm], column: Column) -> str:
     throughputs = [form.throughput for form in forms if form.throughput]
     baseline = _find_baseline_throughput(column)
     if not (throughputs and baseline):
-        return "[omitted]"
+        return NO_NUMBER
     return f"[{100 * max(throughputs) / baseline:.0f} %]"
 
 
@@ -107,5 +121,7 @@ def _find_baseline_throughput(column: Column) -> float | None:
             continue
         if row.trial.choice and row.trial.choice.prediction:
             return row.trial.choice.prediction.throughput
+        if any(run.times.disturbance for run in row.compared.runs):
+            return None  # a prediction leaves out the stalls that these runs include
         return row.compared.median(lambda run: run.times.samples_per_second)
     return None

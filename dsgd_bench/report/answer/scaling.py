@@ -11,7 +11,7 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import inflect, join_names, pluralize
 from dsgd_bench.report.answer import table
 from dsgd_bench.report.answer.grid import Column
@@ -35,7 +35,7 @@ class Point(NamedTuple):
     @property
     def seconds(self) -> float | None:
         """The time to target, or else per epoch; None if there is none."""
-        seconds = median_of_all_runs(self.config)
+        seconds = median_seconds(self.config)
         return seconds if 0.0 < seconds < inf else None
 
     @property
@@ -217,6 +217,11 @@ def build_section(scaling: Scaling) -> TableSection:
     notes = [describe_winners(scaling)]
     if has_undecided:
         notes.append("An undecided line shows the algorithm that is ahead.")
+    if any(column.verdict.is_unraced for column in scaling.columns):
+        notes.append(
+            "The smaller sizes have not raced, so their times and all efficiencies are"
+            " rough; to race a size, run it alone."
+        )
     if scaling.origin:
         size = pluralize(scaling.origin.size, first.unit)
         notes.append(f"The efficiency compares with a linear speedup from {size}.")

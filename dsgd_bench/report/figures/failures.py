@@ -14,7 +14,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.display_names import name_label
 from dsgd_bench.analysis.metrics.goodput import GOODPUT, PARTS
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.export.records import identity_fields
 from dsgd_bench.report.figures import style, wrapping
@@ -70,7 +70,7 @@ def plot_failures(verdicts: Sequence[Verdict]) -> Figure:
 def _plot_times(axes: Axes, configs: Sequence[ConfigSummary]) -> None:
     """Draw each time as a stacked bar, and mark the time without failures."""
     rows = np.arange(len(configs))
-    totals = np.nan_to_num([median_of_all_runs(each) for each in configs], posinf=0.0)
+    totals = np.nan_to_num([median_seconds(each) for each in configs], posinf=0.0)
     left = np.zeros(len(configs))
     for part in PARTS:
         widths = totals * [each.group.goodput_shares[part] for each in configs]
@@ -138,7 +138,7 @@ def records(verdicts: Sequence[Verdict]) -> Iterator[Record]:
         {
             FieldHeading("case"): config.case,
             **identity_fields(config),
-            FieldHeading("median_time", "s"): median_of_all_runs(config),
+            FieldHeading("median_time", "s"): median_seconds(config),
             FieldHeading("without_failures", "s"): _undisturbed_seconds(config),
             **{FieldHeading(k, "1"): x for k, x in config.group.goodput_shares.items()},
             FieldHeading("repeat"): run.trial.repeat,

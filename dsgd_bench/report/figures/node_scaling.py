@@ -13,7 +13,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth, link_rate
 from dsgd_bench.analysis.metrics.run_record import Metric
 from dsgd_bench.analysis.stats.medians import Estimate, estimate
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer import scaling_limits
 from dsgd_bench.report.answer.grid import MISSED, REACHED, describe_outcome
@@ -50,8 +50,8 @@ LINK_STYLE: dict[str, Any] = {"color": style.TEXT_COLOR, "ls": ":", "lw": 1.2}
 
 def time_to_target(config: ConfigSummary) -> Estimate | None:
     """Return the time to target; None if it was missed, or met at the start."""
-    is_timed = 0.0 < median_of_all_runs(config) < inf
-    return config.group.time_to_target if is_timed else None
+    is_timed = 0.0 < median_seconds(config) < inf
+    return config.compared.time_to_target if is_timed else None
 
 
 def throughput(config: ConfigSummary) -> Estimate | None:

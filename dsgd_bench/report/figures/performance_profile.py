@@ -13,7 +13,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import style
 from dsgd_bench.report.figures.drawing import FigureKind, add_legend, label_log_axis
@@ -48,11 +48,11 @@ def time_ratios(study: StudyReport) -> TimeRatios:
     ratios: dict[str, list[float]] = {}
     covered: dict[str, set[tuple[str, str]]] = {}
     for key, configs in conditions.items():
-        fastest = min(map(median_of_all_runs, configs))
+        fastest = min(map(median_seconds, configs))
         if 0.0 < fastest < inf:  # no ranking if the target is met at once or never
             for config in configs:
                 ratios.setdefault(config.algorithm, []).append(
-                    median_of_all_runs(config) / fastest
+                    median_seconds(config) / fastest
                 )
                 covered.setdefault(config.algorithm, set()).add(key)
     distinct = {frozenset(keys) for keys in covered.values()}

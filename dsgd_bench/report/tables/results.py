@@ -11,7 +11,7 @@ from dsgd_bench.analysis.aggregation import RunGroup, missed_target
 from dsgd_bench.analysis.comparison import REFERENCE, ConfigSummary
 from dsgd_bench.analysis.metrics.run_record import SPANS, Metric, RunMetrics
 from dsgd_bench.analysis.stats.speedup_interval import Significance
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import (
     DASH,
     MISSING,
@@ -142,7 +142,7 @@ def notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
 
 def pairing_matters(configs: Sequence[ConfigSummary]) -> bool:
     """Return whether a paired speedup visibly differs from the ratio of the medians."""
-    seconds = {id(config.group): median_of_all_runs(config) for config in configs}
+    seconds = {id(config.group): median_seconds(config) for config in configs}
     for config in configs:
         paired, reference = config.relative_to_reference, config.reference
         times = seconds[id(config.group)], seconds.get(id(reference), inf)
@@ -205,9 +205,9 @@ def time_to_target_cell(config: ConfigSummary) -> str:
     """Return the median time to target, with misses as infinite."""
     if not config.group.first.trial.target:
         return "no target"
-    if not config.group.reached:
+    if not config.compared.reached:
         return "not reached"
-    return format_estimate(config.group.time_to_target)
+    return format_estimate(config.compared.time_to_target)
 
 
 def _free_average_cell(config: ConfigSummary) -> str:
@@ -219,7 +219,7 @@ def _free_average_cell(config: ConfigSummary) -> str:
 
 def time_per_epoch_cell(config: ConfigSummary) -> str:
     """Return the median time per epoch with its interval."""
-    return format_estimate(config.group.time_per_epoch)
+    return format_estimate(config.compared.time_per_epoch)
 
 
 def throughput_cell(config: ConfigSummary) -> str:

@@ -9,7 +9,7 @@ import numpy as np
 from matplotlib.axes import Axes
 from numpy.lib.stride_tricks import sliding_window_view
 
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
 from dsgd_bench.report.figures import loss, style, wrapping
@@ -85,7 +85,7 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
 
 def _set_time_axis(axes: Axes, panel: Cells, quantity: Quantity) -> None:
     """End the axis soon after the last time to target, or with the runs."""
-    times = [median_of_all_runs(x.config) for x in panel if not x.config.is_control]
+    times = [median_seconds(x.config) for x in panel if not x.config.is_control]
     if reached := [time for time in times if 0.0 < time < inf]:
         end = min(TIME_HEADROOM * max(reached), MAX_TIME_RANGE * min(reached))
     else:
@@ -131,7 +131,7 @@ def _list_remarks(panel: Cells, end: float) -> dict[str, list[str]]:
     for cell in panel:
         if cell.outcome != REACHED:
             remarks.setdefault(cell.outcome, []).append(cell.name)
-        elif median_of_all_runs(cell.config) > end:
+        elif median_seconds(cell.config) > end:
             remarks.setdefault("beyond the axis", []).append(cell.name)
         elif cell.config.unfinished_phase:
             remarks.setdefault("in warm-up or first period", []).append(cell.name)

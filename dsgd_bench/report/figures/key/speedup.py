@@ -16,7 +16,7 @@ from matplotlib.ticker import LogLocator
 from matplotlib.transforms import ScaledTranslation
 
 from dsgd_bench.analysis.stats.medians import Estimate
-from dsgd_bench.analysis.winners import median_of_all_runs
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import REACHED
 from dsgd_bench.report.export.fields import FieldHeading, Record
@@ -56,7 +56,7 @@ def find_baselines(cells: Cells) -> dict[str, Cell]:
             not cell.trial.is_all_reduce,
             not cell.config.is_reference,
             cell.size,
-            median_of_all_runs(cell.config),
+            median_seconds(cell.config),
         )
 
     timed = [cell for cell in cells if time_to_target(cell.config)]
@@ -69,7 +69,7 @@ def measure_speedup(cell: Cell, baseline: Cell | None) -> Estimate | None:
     time = time_to_target(cell.config)
     if time is None or baseline is None:
         return None
-    seconds = median_of_all_runs(baseline.config)
+    seconds = median_seconds(baseline.config)
     high = seconds / time.low if time.low else inf
     return replace(time, value=seconds / time.value, low=seconds / time.high, high=high)
 
@@ -186,7 +186,7 @@ def records(cells: Cells) -> Iterator[Record]:
     for cell in cells:
         time = time_to_target(cell.config)
         baseline = baselines.get(cell.settings)
-        baseline_seconds = median_of_all_runs(baseline.config) if baseline else None
+        baseline_seconds = median_seconds(baseline.config) if baseline else None
         yield {
             **cell.identify(),
             **estimate_fields("sustained_time_to_target", "s", time),

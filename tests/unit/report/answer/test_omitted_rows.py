@@ -5,7 +5,11 @@ from dataclasses import replace
 from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import trial_info
+from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.config import read_study
+from dsgd_bench.io.omission_reason import NO_PREDICTION
+from dsgd_bench.sweep.forms import Form
+from dsgd_bench.sweep.selection import explain_omission
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs
 from tests.unit.report.answer.test_answer import list_times, note
@@ -15,7 +19,9 @@ CHANGES = "forms.contenders=true", "study.ranks=4,8", "slowdown.kind=none"
 THROUGHPUTS = {"allreduce": 1000.0, "sgp": 1100.0, "adpsgd": 900.0, "dasgd": 520.0}
 
 
-def make_overview(is_omitted, reason="pilot: probes predict a longer time"):
+def make_overview(
+    is_omitted, reason="pilot: probes predict a longer time", disturbance=None
+):
     runs, omitted = [], []
     for planned in read_study("sweep", CHANGES).trials:
         kind = planned.algorithm.kind
@@ -27,7 +33,9 @@ def make_overview(is_omitted, reason="pilot: probes predict a longer time"):
             omitted.append((trial, reason))
         else:
             (run,) = make_runs(kind, 8.0 / trial.ranks)
-            times = replace(run.times, samples_per_second=THROUGHPUTS[kind])
+            times = replace(
+                run.times, samples_per_second=THROUGHPUTS[kind], disturbance=disturbance
+            )
             runs.append(replace(run, trial=trial_info(trial, "sweep"), times=times))
     return replace(make_study(runs), omitted_forms=tuple(omitted)).overview
 
@@ -52,3 +60,24 @@ def test_a_rival_that_always_crashed_is_in_the_opening():
     assert overview.lead.endswith("DASGD crashed, and is left out.")
     assert list_times(overview)["DASGD"] == ["crashed", "crashed"]
     assert "Brackets" not in overview.footnote
+
+
+def test_the_legend_holds_for_an_expected_miss_on_a_disturbed_machine():
+    overview = make_overview(
+        lambda kind, _: kind == "dasgd",
+        f"pilot: {NO_PREDICTION}",
+        Disturbance(0.5, 0.5, "steal"),
+    )
+    assert list_times(overview)["DASGD"] == ["[omitted]", "[omitted]"]
+    assert "or do not predict that they reach the target" in overview.footnote
+    assert "unless a disturbance" in overview.footnote
+
+
+def test_a_disturbed_probe_predicts_no_throughput():
+    trial = read_study("sweep", CHANGES).trials[0]
+    best = Form(trial, "best", pace=1.0, samples=1.0)
+    form = Form(trial, "other", pace=0.5, samples=4.0)
+    assert explain_omission(form, best).trial.cell.throughput == 2.0
+    omitted = explain_omission(replace(form, has_disturbed_probe=True), best)
+    assert not omitted.trial.cell.throughput
+    assert omitted.reason.endswith("the machine disturbed the probes")

@@ -8,9 +8,10 @@ import pytest
 
 from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
 from dsgd_bench.report import Report
+from dsgd_bench.report.answer.verdict import list_beaten_trials
 from dsgd_bench.report.export.cells import describe_cells
 from tests.support.runs.report_curves import make_study
-from tests.support.runs.report_verdicts import race_runs, single_verdict
+from tests.support.runs.report_verdicts import race_runs, single_verdict, with_seeds
 from tests.unit.report.answer.test_answer import answer, list_times, note, result_of
 
 BASELINE = (20.0, 22.0, 30.0, 21.0)
@@ -151,3 +152,27 @@ def test_more_than_four_rivals_widen_the_interval(added, comparisons):
     result = single_verdict(*make_race(*[10.0] * 4), *rows).result
     expected = estimate_speedup([x / 10 for x in BASELINE], comparisons=comparisons)
     assert result.interval == pytest.approx(expected.bounds)
+
+
+@pytest.mark.parametrize("repeats", [1, 6])
+def test_a_size_that_has_not_raced_has_no_winner_and_is_no_finding(repeats):
+    runs = [*chain(*make_race(10.0, 11.0, 15.0, 10.5))]
+    for kind, seconds in ("allreduce", 200.0), ("sgp", 50.0), ("dasgd", None):
+        for run in with_seeds(race_runs(kind, "candidate", *[seconds] * repeats)):
+            trial = replace(
+                run.trial,
+                id=f"small {run.trial.id}",
+                ranks=1,
+                factors=run.trial.factors | {"ranks": 1},
+                origins={"rate": "pilot", "budget": "pilot"},
+            )
+            runs.append(replace(run, trial=trial))
+    study = make_study(runs)
+    small, large = study.verdicts
+    assert large.winner.name == "SGP"
+    assert (small.winner, small.result.interval) == (None, None)
+    assert small.result.remedy == "race"
+    assert not small.needs_estimate
+    assert not {"Scan", "Scaling"} & {note.label for note in study.overview.notes}
+    assert not any("study.budget" in warning.text for warning in study.warnings)
+    assert {x.trial.id for x in small.configs} <= list_beaten_trials(study.verdicts)
