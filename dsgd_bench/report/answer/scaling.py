@@ -208,7 +208,9 @@ def build_section(scaling: Scaling) -> TableSection:
         if leader := scaling.find_leader(column):
             winner, point = leader
             figures = _format_figures(scaling, point, unit_seconds)
-            if result.outcome is Outcome.UNOPPOSED:
+            if column.verdict.is_unraced:
+                winner = f"not raced ({winner})"
+            elif result.outcome is Outcome.UNOPPOSED:
                 winner += " (no rival)"
             elif not result.winner:
                 winner, has_undecided = f"undecided ({winner})", True
@@ -219,8 +221,8 @@ def build_section(scaling: Scaling) -> TableSection:
         notes.append("An undecided line shows the algorithm that is ahead.")
     if any(column.verdict.is_unraced for column in scaling.columns):
         notes.append(
-            "The smaller sizes have not raced, so their times and all efficiencies are"
-            " rough; to race a size, run it alone."
+            "Without a race, a size has untuned times, which make the efficiencies"
+            " rough; to race it, run it alone."
         )
     if scaling.origin:
         size = pluralize(scaling.origin.size, first.unit)

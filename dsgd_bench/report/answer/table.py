@@ -97,7 +97,9 @@ def add_untrained_rivals(grid: Sequence[Column], rows: Rows) -> Rows:
 
 
 def has_fewer_seeds(config: ConfigSummary | None, column: Column) -> bool:
-    """Return whether a row of a race has fewer runs than the result."""
+    """Return whether a row of a race has fewer runs than the result, or no race."""
+    if column.verdict.is_unraced:
+        return config is not None and len(config.group.runs) == 1
     result = column.verdict.result
     is_raced = config is not None and result.basis is Basis.RACE
     return bool(config and is_raced and len(config.group.runs) < result.seeds)
