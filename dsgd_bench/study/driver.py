@@ -18,6 +18,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.identity import trial_id
+from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.errors import LaunchError, StoppedError, TraceError
 from dsgd_bench.io import machine_faults, printing
 from dsgd_bench.io.trial_folder import TrialFolder
@@ -393,9 +394,10 @@ def _copy_run(source: TrialFolder, target: TrialFolder) -> None:
 
 
 def _describe(trial: Trial, run: Run, purpose: Purpose) -> str:
-    rate = f"lr {trial.optimizer.lr:.3g}"
     if run.failure:
         return f"{format_label(trial)}: failed"
+    applied = find_training(trial, ALGORITHMS[trial.algorithm.kind]).optimizer
+    rate = f"lr {applied.lr:.4g}"
     if purpose is Purpose.PILOT:
         samples, loss = run.curve[-1]
         return f"all-reduce, {rate}: loss {loss:.4g} after {samples:,.0f} samples"

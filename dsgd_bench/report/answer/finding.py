@@ -21,7 +21,7 @@ def describe_finding(columns: Sequence[Column]) -> str:
             rival_wins.append(column)
         elif result.winner:
             other_wins.append(column)
-        elif result.outcome is Outcome.AHEAD:
+        elif result.outcome is Outcome.AHEAD and not column.verdict.is_unraced:
             ahead.append(column)
         elif result.outcome is Outcome.TOO_CLOSE and result.is_over_all_reduce:
             close.append(column)

@@ -173,6 +173,7 @@ def test_a_size_that_has_not_raced_has_no_winner_and_is_no_finding(repeats):
     assert (small.winner, small.result.interval) == (None, None)
     assert small.result.remedy == "race"
     assert not small.needs_estimate
+    assert "undecided" not in study.overview.lead
     assert not {"Scan", "Scaling"} & {note.label for note in study.overview.notes}
     assert not any("study.budget" in warning.text for warning in study.warnings)
     assert {x.trial.id for x in small.configs} <= list_beaten_trials(study.verdicts)

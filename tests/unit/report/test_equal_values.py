@@ -1,10 +1,16 @@
-"""The exported time to target is the time in the answer's table."""
+"""The times and rates that several outputs must agree on."""
 
 import json
 
 import pytest
+from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.applied_settings import describe_applied
+from dsgd_bench.config import read_study
 from dsgd_bench.report.export import records, summary_files
+from dsgd_bench.study import driver
+from dsgd_bench.sweep.stages import Purpose, Run
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import make_runs, race_runs, with_seeds
 from tests.unit.report.answer.test_answer import list_times
@@ -35,3 +41,12 @@ def test_the_table_the_csv_and_the_json_have_one_time(runs):
         assert row[name] == (point[f"{name}_s"] or {}).get("value")
     assert row["time_to_target"] == pytest.approx(1.0)
     assert row["runs"] == point["runs"] == sum(x.trial.label == "sgp" for x in runs)
+
+
+def test_a_progress_line_has_the_rate_of_the_applied_settings():
+    changes = "algorithm.kind=adpsgd", "optimizer.kind=adamw", "optimizer.lr=0.0256"
+    trial = read_study("smoke", (*changes, "optimizer.scaling=auto")).trials[0]
+    trial = structs.replace(trial, origins={"rate": "race"})
+    rate = describe_applied(trial, ALGORITHMS["adpsgd"])["rate"].split()[0]
+    assert float(rate) > trial.optimizer.lr
+    assert f"lr {rate}: " in driver._describe(trial, Run(1.0), Purpose.RACE)
