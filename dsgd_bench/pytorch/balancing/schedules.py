@@ -15,7 +15,7 @@ from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.pytorch.job import world
 
 MIN_STEPS, MAX_DRIFT_STEPS = 8, 4
-"""Schedulers are checked once rank 0 has 8 steps, and 4 more or fewer than the mean."""
+"""Schedulers are checked after 8 steps of a job, once rank 0 is 4 from the mean."""
 
 
 class EpochLengths(NamedTuple):
@@ -189,6 +189,7 @@ class ScheduleCheck:
 
     def __init__(self, optimizers: Sequence[Optimizer]) -> None:
         self._optimizers, self._is_done = optimizers, world.get_rank() > 0
+        self._job_steps = 0
 
     def check(self, steps: int, mean_steps: int, *, is_uneven: bool) -> None:
         """Look for such a scheduler before a step, once it makes a difference.
@@ -196,8 +197,10 @@ class ScheduleCheck:
         It is an error if the ranks' steps are uneven. Otherwise only a resumption can
         separate the counts, and the script may have allowed for that.
         """
-        is_early = steps < MIN_STEPS or abs(steps - mean_steps) < MAX_DRIFT_STEPS
-        if self._is_done or is_early:
+        # A restored scheduler may be at this rank's count without following it.
+        is_early = self._job_steps < MIN_STEPS
+        self._job_steps += 1
+        if self._is_done or is_early or abs(steps - mean_steps) < MAX_DRIFT_STEPS:
             return
         self._is_done, optimizers = True, self._optimizers
         if not any("initial_lr" in g for x in optimizers for g in x.param_groups):
