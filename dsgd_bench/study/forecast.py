@@ -52,7 +52,7 @@ class Model(NamedTuple):
 STEADY = Model(spread=0.0, pilot_rate=4.0, race_rate=1.0)
 """A model whose race ends after the fewest seeds."""
 
-NOISY = Model(spread=0.2, pilot_rate=16.0, race_rate=0.7)
+NOISY = Model(spread=0.2, pilot_rate=16.0, race_rate=0.25)
 """A model whose race never becomes precise, and so ends at its limit."""
 
 RATE_PENALTY = 0.3
