@@ -80,7 +80,7 @@ def print_status(status: StatusSummary) -> None:
     table.columns[0].justify = "right"
     for state, count in status.counts.items():
         table.add_row(str(count), state, status.explanation(state))
-    if status.counts or not status.jobs:  # a plan's job lists no trials
+    if status.counts or not (status.jobs or status.notes):  # a plan lists no trials
         console.print(table)
     lines = [f"missing {trials}" for trials in status.missing]
     lines += (_format_epoch(*status.trials[n], e) for n, e in status.epochs.items())

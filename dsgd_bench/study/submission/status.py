@@ -184,7 +184,8 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         if study is not None
         else _index_stored_trials(folder, job_records)
     )
-    if not (index or job_records):
+    stage_runs = _count_stage_runs(folder)
+    if not (index or job_records or stage_runs):
         below = trials.find(folder)
         example = below[0].path.parent if below else "results/smoke"
         fault = "is above the studies" if below else "contains no trials and no jobs"
@@ -205,8 +206,9 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         _leave_out_withdrawn(status)
     elif "missing" in status.counts:
         _mention_other_trials(status, index, _index_stored_trials(folder, job_records))
-    if job_records and not list(job_records.values())[-1].trials:
-        status.notes += (_describe_plan_progress(status),)
+    has_plan_job = job_records and not list(job_records.values())[-1].trials
+    if has_plan_job or (stage_runs and not index):
+        status.notes += (_describe_plan_progress(status, stage_runs),)
     status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):
@@ -236,13 +238,20 @@ def _collect_job_states(
     return states_by_trial
 
 
-def _describe_plan_progress(status: StatusSummary) -> str:
-    """Return a note on the runs with which a plan's jobs choose their trials."""
+def _count_stage_runs(folder: Path) -> list[str]:
+    """Return the finished runs of each stage of a plan, such as "9 pilot runs"."""
     counts = []
     for name in trials.PILOT_RUNS, trials.PROBES, trials.SEARCHES:
-        if count := sum(x.ready.exists() for x in trials.find(status.folder / name)):
+        if count := sum(x.ready.exists() for x in trials.find(folder / name)):
             counts.append(pluralize(count, review.NOUNS[name]))
+    return counts
+
+
+def _describe_plan_progress(status: StatusSummary, counts: list[str]) -> str:
+    """Return a note on the runs with which a plan chooses its trials."""
     note = f"finished to choose the trials: {join_names(counts or ['no runs'])}"
+    if not status.jobs:
+        return f"{note}; if the command has stopped, repeat it to continue"
     if any(states.is_active(state) for _, state in status.jobs):
         return f"{note}; a job's trials are listed once it has chosen them"
     return f"{note}; if a size has no answer, read its job's log and submit again"

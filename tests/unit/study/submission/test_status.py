@@ -81,6 +81,15 @@ def test_an_active_job_holds_the_trials_that_confirm_its_leads(
     assert status.read_status(submission.folder).trials[trial_id(added)][1] == expected
 
 
+def test_counts_the_runs_of_an_interrupted_pilot(tmp_path, capsys):
+    (run := tmp_path / "_pilot/0123456789ab").mkdir(parents=True)
+    (run / "job.json").touch()
+    (run / "READY").touch()
+    dispatch.main(["status", str(tmp_path)])
+    out = " ".join(capsys.readouterr().out.split())
+    assert "1 pilot run; if the command has stopped, repeat it" in out
+
+
 def test_rejects_a_folder_without_trials(submit_folder, slurm_control, capsys):
     (submit_folder / "empty").mkdir()
     assert dispatch.main(["status", "empty"]) == cli.USAGE_ERROR
