@@ -219,7 +219,7 @@ def _free_average_cell(config: ConfigSummary) -> str:
 
 def time_per_epoch_cell(config: ConfigSummary) -> str:
     """Return the median time per epoch with its interval."""
-    return format_estimate(config.compared.time_per_epoch)
+    return format_estimate(config.group.time_per_epoch)
 
 
 def throughput_cell(config: ConfigSummary) -> str:

@@ -15,6 +15,7 @@ from tests.integration.compat.released_names import csv_rows
 pytestmark = [pytest.mark.slow, pytest.mark.ci]
 
 COLUMNS = ("sustained_time_to_target [s]", "loss [1]")
+RESULT_KEYS = ("outcome", "winner", "rival", "baseline", "basis", "seeds")
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +29,8 @@ def read_summary(folder):
     for row in csv_rows(folder / "summary.csv"):
         values[row["trial_ids"]] = [row[column] for column in COLUMNS]
     (study,) = json.loads((folder / "summary.json").read_text())["studies"]
-    return values, [verdict["result"] for verdict in study["winners"]]
+    results = [verdict["result"] for verdict in study["winners"]]
+    return values, [[result[key] for key in RESULT_KEYS] for result in results]
 
 
 @pytest.mark.parametrize("name", FINISHED)

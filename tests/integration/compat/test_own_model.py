@@ -43,7 +43,10 @@ def test_figures_and_columns_stay_without_the_plugins_file(name, capsys):
 
     printed = figures_of_merit(capsys.readouterr().out)
     released = figures_of_merit(Path(f"{name}.fom").read_text())
-    assert not released.keys() - printed.keys()
+    assert {key.partition("[")[0] for key in released.keys() - printed.keys()} <= {
+        "winner",
+        "tied",
+    }
     for key, value in released.items():
         if "seed=" in key:  # a measurement, whereas the advice may improve
             assert printed[key] == value

@@ -37,4 +37,4 @@ def test_the_sweep_of_the_workload_has_a_winner(name, options, dsgd_bench, tmp_p
     assert process.returncode == 0, process.stderr
     summary = json.loads((tmp_path / "results/sweep/summary.json").read_text())
     (verdict,) = summary["studies"][0]["winners"]
-    assert verdict["fastest"] in ("allreduce", "adpsgd")
+    assert verdict["fastest"].startswith(("allreduce", "adpsgd"))

@@ -136,7 +136,7 @@ def test_no_lead_is_claimed_over_a_worsened_all_reduce(
     (verdict,) = study.selected.verdicts
     assert (study.left_out, verdict.fastest.name) == (1, "AD-PSGD")
     doubts = ("all-reduce was faster with its earlier settings",) * is_doubted
-    assert (verdict.doubts, verdict.beats_all_reduce) == (doubts, not is_doubted)
+    assert (verdict.doubts, verdict.result.rival_leads) == (doubts, not is_doubted)
 
 
 def test_a_swept_target_stays_whole_without_a_record():

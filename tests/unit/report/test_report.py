@@ -81,7 +81,8 @@ def test_output_ends_with_the_command_that_reproduces_it(written):
     folder, result = written
     command = f"dsgd-bench report {folder}"
     assert result.terminal().splitlines()[-1].endswith(f"again: {command} --verbose")
-    assert (folder / "report.md").read_text().rstrip().endswith(command)
+    page = (folder / "report.md").read_text()
+    assert page.rstrip().endswith(f"dsgd-bench report {folder.name}")
 
 
 def test_every_header_has_a_unit(written):

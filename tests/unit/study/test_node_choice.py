@@ -116,8 +116,9 @@ def test_a_written_group_size_is_named_in_every_row(tmp_path):
     changes = {"axes.algorithms": ["sgp"], "axes.slowdowns": ["delays"]}
     changes |= {"network.ranks_per_node": 4, "study.ranks_per_worker": "node"}
     report = read_report(folder := simulate(tmp_path, SHORT | changes))
+    answer = " ".join(report.brief().split())
     for name in "all-reduce", "SGP":
-        assert f"{name} (groups of 4)" in report.brief(columns=120)
+        assert f"{name} (groups of 4)" in answer
     assert "single-worker" in [warning.kind for warning in report.studies[0].warnings]
     runs = read_runs(folder)
     assert "sgp, groups of 4" in RunComparison.of(runs, runs).terminal(columns=200)

@@ -50,7 +50,7 @@ def _describe_all_but_factor(cell: Cell) -> Hashable:
 
 
 def _count_factors(series: Cells) -> int:
-    timed = [cell for cell in series if cell.config.compared.time_per_epoch]
+    timed = [cell for cell in series if cell.config.group.time_per_epoch]
     return len(set(map(slowdown_factor, timed)))
 
 
@@ -62,9 +62,7 @@ def plot(all_axes: Sequence[Axes], panels: Panels, cells: Cells) -> None:
         waiting, ideal = predicted
         axes.plot(factors, waiting, "--", label="if all wait", **GUIDE_STYLE)
         axes.plot(factors, ideal, label="ideal", **GUIDE_STYLE)
-    read = (
-        time_to_target if _has_reached(panel) else attrgetter("compared.time_per_epoch")
-    )
+    read = time_to_target if _has_reached(panel) else attrgetter("group.time_per_epoch")
     plot_estimates(axes, panel, cells, slowdown_factor, lambda cell: read(cell.config))
     axes.set(xlabel="slowdown factor", ylabel=f"{_name_time(panel)} [s]")
     axes.set_title(_name_series(panel[-1]))
@@ -91,7 +89,7 @@ def _predict_seconds(panel: Cells, factors: np.ndarray) -> list[list[float]]:
     computing = [
         time.value * (cell.config.group.shares.get("compute") or 1.0)
         for cell in panel
-        if cell.is_undisturbed and (time := cell.config.compared.time_per_epoch)
+        if cell.is_undisturbed and (time := cell.config.group.time_per_epoch)
     ]
     if _has_reached(panel) or not computing or trial.slow_factor is None:
         return []
@@ -121,9 +119,7 @@ def records(cells: Cells) -> Iterator[Record]:
         yield {
             **cell.identify(),
             FieldHeading("factor", "1"): slowdown_factor(cell),
-            **estimate_fields(
-                "time_per_epoch", "s", cell.config.compared.time_per_epoch
-            ),
+            **estimate_fields("time_per_epoch", "s", cell.config.group.time_per_epoch),
             FieldHeading("model_slowdown", "1"): cell.config.predicted_slowdown,
             **estimate_fields(
                 "sustained_time_to_target", "s", time_to_target(cell.config)

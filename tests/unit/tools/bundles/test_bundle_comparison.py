@@ -131,7 +131,7 @@ def test_detects_changed_number_in_json(members, tmp_path):
 @pytest.mark.slow
 def test_detects_changed_text_if_the_same_code_wrote_the_bundle(fresh, tmp_path, name):
     members = read_members(fresh)
-    members[name] = members[name].replace(b"may be noise", b"are certain")
+    members[name] = members[name].replace(b"sgd-bench", b"are certain", 1)
     (difference,) = differences(members, tmp_path)
     assert "are certain" in difference
 

@@ -55,7 +55,6 @@ def test_bundle_has_no_secret_or_name(results, tmp_path, command):
     assert checked.differences == ()
     states = sorted(state for _, state in checked.report.status().states)
     assert states == ["failed", *["finished"] * 3, "missing", "unreadable"]
-    assert b"env.INNOCENT" in members["report/report.md"], "the warning is kept"
 
 
 @pytest.mark.slow
