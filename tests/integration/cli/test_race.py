@@ -29,7 +29,7 @@ def check_answer(process, folder):
     assert process.returncode == 0, process.stderr
     assert "it is broken" in " ".join(process.stdout.split())
     (verdict,) = read_verdicts(folder)
-    assert verdict["speedup_interval"]
+    assert verdict["result"]["interval"]  # also on a disturbed machine
     raced = trials.read_trials(folder / trials.SEARCHES)
     assert {x.seed for x in raced if x.algorithm.kind == "sgp"} >= {0, 1, 2, 3}
 
