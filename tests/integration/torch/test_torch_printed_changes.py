@@ -14,7 +14,7 @@ from tests.support.processes.user_scripts import run_module
 
 torch = pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.ci, pytest.mark.timeout(600)]
 
 PROJECT = '''
 import torch
