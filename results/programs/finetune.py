@@ -14,33 +14,24 @@ seeds.
 
 import json
 import math
-import os
 import shutil
 import subprocess
 import sys
-import tomllib
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from advised_cluster import HOSTS_SCRIPT
 from loss_runs.records import append_records, read_records
 from result_files import DATA, ROOT, markdown
+from two_hosts import emulate_hosts, read_sides, run_on_hosts
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Outcome, Result
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.cli.exit_codes import TARGET_MISSED
-from dsgd_bench.host import placement
-from dsgd_bench.report import read_report
 
 STUDY, TARGET_STEPS = "finetune", 40
-RANKS, BANDWIDTH = 2, "1gbit"
-
-REPEATS = 15
-"""The repeats that the answer asks for when one confirming seed disagrees."""
+BANDWIDTH = "1gbit"
 
 TUNING_SEED, SEEDS = 100, (101, 102, 103)
 """The seeds of the script, which the sweep does not use."""
@@ -92,40 +83,6 @@ class SweepRow(NamedTuple):
     target: float
 
 
-@contextmanager
-def emulate_hosts() -> Iterator[None]:
-    """Provide the hosts, and the variables that select their links."""
-    machine = tomllib.loads(HOSTS_SCRIPT.with_suffix(".toml").read_text("utf-8"))
-    del machine["env"][placement.SHARED_CORES_VARIABLE]
-    os.environ |= machine["env"] | {
-        "DSGD_BENCH_HOSTS": f"{STUDY}-",
-        "OMP_NUM_THREADS": "1",
-        "GLOO_SOCKET_IFNAME": "eth0",
-        "HF_HUB_OFFLINE": "1",  # the hosts reach only each other
-    }
-    subprocess.run([HOSTS_SCRIPT, "down"], check=True)  # ends the ranks of a killed run
-    try:
-        options = "-n", str(RANKS), "--bandwidth", BANDWIDTH
-        subprocess.run([HOSTS_SCRIPT, "up", *options], check=True)
-        yield
-    finally:
-        subprocess.run([HOSTS_SCRIPT, "down"], check=True)
-
-
-def run_on_hosts(*arguments: str | Path) -> None:
-    """Run Python on each host, bound to a core that no other host uses."""
-    cpus = {placement.core_of(cpu): cpu for cpu in sorted(placement.allowed_cpus())}
-    if len(cpus) < RANKS:
-        sys.exit(f"each of the {RANKS} hosts needs a core, but there is only one")
-    ranks: list[str | Path] = []
-    for cpu in list(cpus.values())[:RANKS]:
-        ranks += ":", "-n", "1", "taskset", "-c", str(cpu), sys.executable, *arguments
-    command = [HOSTS_SCRIPT, "run", "ctl", "mpiexec", *ranks[1:]]
-    process = subprocess.run(command, cwd=WORK, check=False)
-    if process.returncode != TARGET_MISSED:
-        process.check_returncode()
-
-
 def download_model() -> None:
     """Fill the cache of Hugging Face, by building the workload once."""
     command = sys.executable, "-c", "import docstrings; docstrings.make()"
@@ -133,33 +90,24 @@ def download_model() -> None:
 
 
 def run_sweep() -> None:
-    """Run the sweep, and then its further repeats; finished trials are reused."""
-    options = "--contenders", "--confirm", f"--target-steps={TARGET_STEPS}"
-    command = "-m", "dsgd_bench", "run", STUDY, *options
-    run_on_hosts(*command)
-    run_on_hosts(*command, f"--set=study.repeats={REPEATS}")
+    """Run the sweep; finished trials are reused."""
+    run_on_hosts(
+        WORK, "-m", "dsgd_bench", "run", STUDY, f"--target-steps={TARGET_STEPS}"
+    )
 
 
 def read_answer() -> tuple[list[SweepRow], list[Task]]:
     """Return the best all-reduce and the best rival, and a task that repeats each."""
-    folder = WORK / "results" / STUDY
-    (study,) = read_report(folder).studies
-    (column,) = study.columns
-    result = column.verdict.result
-    if not (result.baseline and result.rival and result.is_over_all_reduce):
-        sys.exit(f"the sweep compares no rival with all-reduce: see {folder}")
-    printed = [note.text for note in study.overview.notes if note.is_code]
+    result, sides = read_sides(WORK / "results" / STUDY)
     rows, tasks = [], []
-    for config in result.baseline, result.rival:
-        heading = f"script for {config.name} on"
-        own = [x for x in printed if heading in " ".join(x.replace("#", "").split())]
+    for config, code in sides:
         training = config.trial.training
-        if not (own and training and training.budget.samples):
-            sys.exit(f"the sweep prints no code for {config.name}: see {folder}")
+        if not (training and training.budget.samples):
+            sys.exit(f"{config.name} has no budget of samples")
         rate = float(f"{training.optimizer.lr:.3g}")
         steps = round(training.budget.samples / training.global_batch)
         rows.append(summarize_side(result, config, rate))
-        tasks.append(Task(config.name, own[0], rate, steps))
+        tasks.append(Task(config.name, code, rate, steps))
     return rows, tasks
 
 
@@ -189,7 +137,7 @@ def run_script(tasks: Sequence[Task], target: float) -> list[Run]:
     if due := [x for x in tasks if (x.name, x.rate, x.seed) not in stored]:
         file = WORK / "tasks.json"
         file.write_text(json.dumps(due), "utf-8")
-        run_on_hosts("-m", "mpi4py", RANK_PROGRAM, file, str(target))
+        run_on_hosts(WORK, "-m", "mpi4py", RANK_PROGRAM, file, str(target))
         stored = read_stored()
     return [stored[task.name, task.rate, task.seed] for task in tasks]
 
@@ -251,7 +199,7 @@ def main() -> None:
     """Run whatever is missing, and write the data files."""
     WORK.mkdir(parents=True, exist_ok=True)
     download_model()
-    with emulate_hosts():
+    with emulate_hosts(BANDWIDTH):
         run_sweep()
         (baseline, rival), (baseline_task, rival_task) = read_answer()
         ddp_task = tune_ddp(baseline_task, baseline.target)

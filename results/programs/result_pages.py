@@ -34,6 +34,7 @@ import finetune
 import formula_checks
 import large_messages
 import link_rates
+import long_training
 import papers
 import planted_faults
 import reduced_sweep
@@ -64,6 +65,7 @@ TABLES = [
         finetune,
         formula_checks,
         large_messages,
+        long_training,
         papers,
         planted_faults,
         reduced_sweep,

@@ -3,7 +3,6 @@
     python results/programs/sweep_results.py FOLDER
 
 Each command adds one seed to the results in FOLDER, so it trains as much as a user's.
-On MPI, the runs that the answer asks for follow, and disturbed trials are repeated.
 A second call with the same FOLDER resumes.
 """
 
@@ -29,9 +28,6 @@ TIMES, DURATIONS = "reference/sweep.csv", "reference/sweep-durations.csv"
 SEEDS = {"run": 3, "simulate": 3}
 """Number of seeds for each command."""
 
-UNDISTURBED_SEEDS = 15
-"""The repeats that the confirmed answer asks for without a slowdown."""
-
 CONTROL = name_kind("independent")
 
 ALGORITHM_NAMES = "all-reduce", "AD-PSGD", "DASGD", "SGP", "OD-SGD"
@@ -50,9 +46,9 @@ CONDITION_LABELS = {
 Record = dict[str, object]
 
 
-def train(command: str, results: Path, seeds: int, *options: str) -> None:
+def train(command: str, results: Path, seeds: int) -> None:
     """Run those trials of the first seeds that `results` lacks."""
-    options += "--results", str(results), "--set", f"study.repeats={seeds}"
+    options = "--results", str(results), "--set", f"study.repeats={seeds}"
     process = subprocess.run(["dsgd-bench", command, "sweep", *options], check=False)
     if process.returncode != TARGET_MISSED:
         process.check_returncode()
@@ -70,24 +66,9 @@ def add_seed(command: str, results: Path, seed: int) -> float:
     return float(record.read_text(encoding="utf-8"))
 
 
-def decide_results(results: Path) -> None:
-    """Confirm the leads on MPI, and add the repeats of the undisturbed condition."""
-    train("run", results, SEEDS["run"], "--rerun-disturbed")
-    for seeds, options in (
-        (SEEDS["run"], ["--confirm"]),
-        (UNDISTURBED_SEEDS, ["--slowdowns=none", "--set=study.ranks=8"]),
-    ):
-        train("run", results, seeds, *options)
-        train("run", results, seeds, *options, "--rerun-disturbed")
-    # The answer describes the last command, so that must have all conditions.
-    train("run", results, SEEDS["run"], "--confirm")
-
-
 def measure(command: str, results: Path) -> tuple[list[Record], list[Record]]:
     """Return the time to target of each trial, and the duration of each command."""
     elapsed = [add_seed(command, results, seed) for seed in range(SEEDS[command])]
-    if command == "run":
-        decide_results(results)
     report = read_report(results / "sweep")
     (study,) = report.studies
     runs = study.rows
@@ -136,8 +117,6 @@ def sweep_errors() -> str:
     """
     cells: dict[tuple[str, ...], dict[str, list[float]]] = {}
     for row in read_rows(TIMES):
-        if int(row["seed"]) >= SEEDS["simulate"]:
-            continue
         if row["row"] != CONTROL and LARGE_MESSAGES_NAME not in row["condition"]:
             cell = cells.setdefault(
                 (row["row"], row["algorithm"], row["ranks"], row["condition"]), {}
@@ -160,10 +139,10 @@ def sweep_errors() -> str:
 
 
 def sweep_durations() -> str:
-    """Return the median duration of each command over its first three seeds."""
+    """Return the median duration of each command over its seeds."""
     rows = []
     for command in SEEDS:
-        runs = [row for row in read_rows(DURATIONS) if row["command"] == command][:3]
+        runs = [row for row in read_rows(DURATIONS) if row["command"] == command]
         seconds = median(float(row["seconds"]) for row in runs)
         share = median(float(row["training"]) / float(row["seconds"]) for row in runs)
         training = f"{100 * share:.0f} %" if command == "run" else ""
@@ -172,17 +151,12 @@ def sweep_durations() -> str:
 
 
 def list_medians() -> dict[str, dict[tuple[str, str], float]]:
-    """Return the median seconds on the most MPI ranks, by condition, row and form.
-
-    As in the answer's table, the seeds that only the confirmed pair ran are left out.
-    """
+    """Return the median seconds on the most MPI ranks, by condition, row and form."""
     runs = [row for row in read_rows(TIMES) if row["command"] == "run"]
     most = max(int(run["ranks"]) for run in runs)
     times: dict[tuple[str, str, str], list[float]] = {}
     for run in runs:
-        is_undisturbed = run["condition"] == "no slowdown"
-        seeds = UNDISTURBED_SEEDS if is_undisturbed else SEEDS["run"]
-        if int(run["ranks"]) == most and int(run["seed"]) < seeds:
+        if int(run["ranks"]) == most:
             key = run["condition"], run["row"], run["algorithm"]
             times.setdefault(key, []).append(float(run["seconds"]))
     medians: dict[str, dict[tuple[str, str], float]] = {}

@@ -1,0 +1,1 @@
+"""The model and the training script of `long_training`."""
