@@ -506,13 +506,6 @@ def placeholder_algorithm(name: str) -> Algorithm:
 def from_plugin(name: str, plugin: Any) -> Algorithm:
     """Return a plug-in algorithm as an `Algorithm` with the given name.
 
-    Parameters
-    ----------
-    name : str
-        The name by which trials refer to it.
-    plugin : Algorithm or generator function
-        The plug-in. A plain generator function gets the default `Facts`.
-
     Raises
     ------
     ConfigError

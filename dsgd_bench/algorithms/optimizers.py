@@ -25,10 +25,6 @@ def check_optimizer(
 
     Parameters
     ----------
-    algorithm : Algorithm
-        The algorithm.
-    use : OptimizerUse
-        The optimizer.
     among : iterable of str, optional
         Names of the algorithms that may be suggested; by default all built-in ones.
 

@@ -340,8 +340,6 @@ def trial_info(
     ----------
     trial : Trial
         A trial from any version; its algorithm may be unknown.
-    study : str
-        Name of its study.
     links : str
         Label of the link bandwidths, which are part of the configuration.
     servers : int

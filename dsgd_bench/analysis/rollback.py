@@ -58,8 +58,6 @@ class Rollback:
 
     Attributes
     ----------
-    attempts : list of RollbackAttempt
-        The attempts, in order.
     end : float
         Elapsed seconds at which the job finishes or is stopped.
     """

@@ -65,8 +65,6 @@ class ValidationErrors:
     ----------
     median, worst : float
         Median and maximum of the absolute values of the errors.
-    pair : ValidationPair
-        The pair with the largest error.
     count : int
         Number of pairs that have an error value.
     """

@@ -41,8 +41,6 @@ class Blas:
     ----------
     kernels : Kernels
         Provides the conversion to bfloat16 and its scratch memory.
-    gemm : callable
-        See `Gemm`.
     """
 
     def __init__(self, kernels: Kernels, gemm: Gemm) -> None:

@@ -23,8 +23,6 @@ class CudaGraphCache:
     ----------
     device : Device
         Compute device. On the host and on ROCm, work always runs directly.
-    enabled : bool
-        Whether to capture graphs.
     """
 
     def __init__(self, device: Device, *, enabled: bool = True) -> None:

@@ -154,8 +154,6 @@ class IpcVector:
     ----------
     length : int
         Number of elements, which are initialized to zero.
-    dtype : dtype
-        Element type.
 
     Attributes
     ----------

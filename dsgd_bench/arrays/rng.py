@@ -27,8 +27,6 @@ def generator(
 
     Parameters
     ----------
-    seed : int
-        Seed of the trial.
     purpose : str
         Name of the stream, such as ``"batches"``, ``"slowdown"`` or ``"neighbor"``.
     rank, step : int

@@ -70,10 +70,6 @@ class BatchSystem(Protocol):
 
         Parameters
         ----------
-        submission : Submission
-            The study and the machine.
-        group : TrialGroup
-            The trials that the job runs.
         folder : Path
             Absolute path of the folder for the script and the copies of its inputs.
 
@@ -104,11 +100,6 @@ class BatchSystem(Protocol):
 
     def states(self, job_records: Mapping[Path, JobRecord]) -> dict[Path, str]:
         """Return the state of each job, using the names in `batch.states`.
-
-        Parameters
-        ----------
-        job_records : mapping of Path to JobRecord
-            Job records by folder, as returned by `records.read_records`.
 
         Raises
         ------

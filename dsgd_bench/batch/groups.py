@@ -26,18 +26,10 @@ class Submission:
 
     Attributes
     ----------
-    study : Study
-        The study to run.
     changes : tuple of str
         Overrides that were applied to the study file, in the format of ``--set``.
-    machine : Machine
-        The machine to run on.
-    machine_file : Path
-        The file that `machine` was read from.
     results : Path
         Absolute path of the parent directory of the study's results folder.
-    line : str
-        The user's command line.
     options : tuple of str
         Its options that do not change the study, such as ``--confirm``.
     reservation : str
@@ -118,8 +110,6 @@ class TrialGroup:
         The trials, in execution order.
     seconds : float or None
         Estimated total duration; None if any trial has no estimate.
-    batch : SlurmSpec or LocalSpec
-        The batch system settings in the machine file.
     cores_per_rank : int
         Number of cores per rank; see `slurm.script.assign_cores`.
     may_add_memory : bool

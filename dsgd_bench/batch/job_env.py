@@ -23,13 +23,7 @@ def variable_names(field: str) -> tuple[str, ...]:
 
 
 def job_variables(variables: Mapping[str, str] | None = None) -> JobVariables:
-    """Return the variable names of the enclosing job; all are empty outside a job.
-
-    Parameters
-    ----------
-    variables : mapping, optional
-        The environment to inspect; by default `os.environ`.
-    """
+    """Return the variable names of the enclosing job; all are empty outside a job."""
     environment = os.environ if variables is None else variables
     for system in JOB_VARIABLES:
         names = (system.job, system.restarts, system.end, system.nodes, system.hosts)

@@ -211,8 +211,6 @@ def check_output_file(
         Command-line option that named the file, for the error message.
     path : Path or None
         The output file. None skips the check.
-    create_parent : bool
-        Whether to create the parent folder.
 
     Raises
     ------

@@ -25,10 +25,6 @@ def describe_skipped(
 
     Parameters
     ----------
-    outcome : StudyOutcome
-        Outcome of the current run.
-    runs : sequence of RunMetrics
-        Per-run metrics of the study's trials.
     requested : int
         Number of trials requested, including those that a pilot has dropped.
     """

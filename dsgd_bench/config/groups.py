@@ -18,10 +18,6 @@ def group_size(value: Any, ranks: int, node_sizes: Sequence[int], key: str) -> i
 
     Parameters
     ----------
-    value : int or str
-        The value of the setting `key`.
-    ranks : int
-        Number of MPI ranks.
     node_sizes : sequence of int
         Ranks on each node; if empty, all ranks are on one node.
 

@@ -169,8 +169,6 @@ def with_simulated_network(
 
     Parameters
     ----------
-    study : Study
-        The study to simulate.
     profile : str, optional
         Preset name or machine profile for a study that specifies no network. Defaults
         to `DEFAULT_PRESET`.

@@ -124,8 +124,6 @@ def check_count(trials: int, sources: str) -> None:
 
     Parameters
     ----------
-    trials : int
-        The number of trials.
     sources : str
         The keys or tables that produce them, for the error message.
 

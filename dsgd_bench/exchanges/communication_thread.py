@@ -17,16 +17,6 @@ class CommunicationThread:
     The thread's time goes to `ledger.overlapped` and is not part of the step time. Time
     that the training thread spends waiting for it is part of the step, and the exchange
     that waits must record it.
-
-    Parameters
-    ----------
-    fabric : Fabric
-        This rank's fabric.
-
-    Attributes
-    ----------
-    running : bool
-        Whether a task has started and not yet finished.
     """
 
     def __init__(self, fabric: Fabric) -> None:

@@ -23,8 +23,6 @@ class TerminationCounters(CollectiveResource):
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     counted : int
         Gradients of all ranks that were counted before the run was resumed.
 

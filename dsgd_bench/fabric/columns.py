@@ -40,14 +40,10 @@ class StepColumn(Struct, frozen=True):
         Name of the trace variable and of the attribute that code updates.
     unit : str
         ``"s"``, ``"byte"``, ``"count"`` or ``"1"``.
-    doc : str
-        Short description.
     former_names : tuple of str
         Names of the column in earlier trace schemas.
     stored : bool
         Whether the column is a trace variable. If not, it is only used during merging.
-    initial : float
-        Initial value.
     """
 
     name: str

@@ -120,8 +120,6 @@ def preflight(fabric: Fabric, mode: str = "auto") -> PreflightResult:
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     mode : str
         When to start the progress thread: ``"thread"`` always, ``"auto"`` if an
         operation blocks, ``"none"`` never.
@@ -258,8 +256,6 @@ def time_against_busy_target(
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     operations : dict
         Blocking operations by name, which `origin` performs on `target`.
     origin, target : int

@@ -29,8 +29,6 @@ class SumGroup(NamedTuple):
 
     Attributes
     ----------
-    ranks : sequence of int
-        The members.
     position : int
         This rank's index in `ranks`.
     owners : int

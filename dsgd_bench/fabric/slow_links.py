@@ -56,8 +56,6 @@ def with_slow_links(fabric: Fabric, settings: SlowLinksSpec) -> Fabric:
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     settings : SlowLinksSpec
         The slow links with their latency and bandwidth. If it lists neither ranks nor
         pairs, all links are slow.
@@ -287,8 +285,6 @@ class SlowWindow:
 
     Parameters
     ----------
-    ports : SlowPorts
-        The slow links of this rank.
     window : Window
         The window that performs the transfers; freed together with the wrapper.
     """

@@ -22,8 +22,6 @@ class TrafficPattern(Struct, frozen=True):
 
     Attributes
     ----------
-    summary : str
-        Short description.
     models : callable
         Maps the number of ranks to a traffic matrix of shape (ranks, ranks). Entry
         (i, j) is the volume that rank i sends to rank j, in units of the model size.

@@ -14,8 +14,6 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Graph]:
 
     Parameters
     ----------
-    name : str
-        The plug-in's name in trials.
     build : callable
         ``build(size, *words)`` returns a `Graph` or a list of out-neighbors for each
         rank, such as ``[[1], [2], [0]]``. The global random number generators are

@@ -63,10 +63,6 @@ def second_modulus_arnoldi(
     ----------
     cycle : sequence of CooMatrix
         Column-stochastic factors of the matrix, in the order in which they are applied.
-    size : int
-        Number of rows.
-    symmetric : bool
-        Whether the matrix is symmetric.
     """
     eigen = np.linalg.eigh if symmetric else np.linalg.eig
     basis = np.empty((CHECK_ITERATIONS[-1] + 1, size))

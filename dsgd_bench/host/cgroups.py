@@ -18,15 +18,7 @@ ROOT = Path("/")
 
 
 class Cgroup(Struct, frozen=True):
-    """The cgroup of this process, or one of its ancestors.
-
-    Attributes
-    ----------
-    folder : Path
-        Directory of its control files.
-    version : int
-        The cgroup version, 1 or 2.
-    """
+    """The cgroup of this process, or one of its ancestors."""
 
     folder: Path
     version: int

@@ -91,13 +91,6 @@ def read_integer(name: str, variables: Mapping[str, str] | None = None) -> int |
     An empty variable counts as unset, because scripts often clear variables that way.
     All integers from the environment should be read through this function.
 
-    Parameters
-    ----------
-    name : str
-        Name of the variable.
-    variables : mapping, optional
-        The environment to read; defaults to `os.environ`.
-
     Raises
     ------
     ConfigError
@@ -233,10 +226,6 @@ def launcher_mismatch_message(
 
     Parameters
     ----------
-    size : int
-        World size reported by the MPI library.
-    expected : int
-        Expected number of ranks.
     library : str
         Path of the MPI library in this process.
     family : str

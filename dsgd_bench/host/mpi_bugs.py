@@ -51,8 +51,6 @@ class MpiJobFacts:
     ----------
     family : str
         ``mpich``, ``openmpi``, ``intel``, ``cray`` or ``unknown``.
-    version : tuple of int
-        Version of the MPI library.
     nodes, node_ranks : int
         Number of nodes, and largest number of ranks on one node.
     variables : mapping

@@ -153,13 +153,7 @@ def describe_gpus(visible: str, folder: Path = NVIDIA_GPUS_FOLDER) -> str:
 
 
 def combine_placements(places: Sequence[LocalPlacement]) -> list[RankPlacement]:
-    """Add node indices, node-local ranks and core sharing to the placements.
-
-    Parameters
-    ----------
-    places : sequence of LocalPlacement
-        The result of `local_placement` for each rank, in rank order.
-    """
+    """Add node indices, node-local ranks and core sharing to the placements."""
     nodes: dict[str, list[int]] = defaultdict(list)
     for rank, place in enumerate(places):
         nodes[place.host].append(rank)

@@ -57,8 +57,6 @@ class HostInfo(msgspec.Struct, frozen=True):
     name, kernel_id : str
         Host name and kernel boot id. Two containers on one machine share the boot id
         but may have different names.
-    cpu : str
-        CPU model.
     cpus_allowed : list of int
         Hardware threads that this process may use.
     cores_allowed : int
@@ -68,8 +66,6 @@ class HostInfo(msgspec.Struct, frozen=True):
     smt_active, governor : str or None
         As reported by the kernel: ``"1"`` if simultaneous multithreading is active, and
         the CPU frequency governor.
-    memory_bytes : int
-        Total physical memory.
     memory_limit : int or None
         The cgroup memory limit in bytes.
     kernel : str
@@ -202,13 +198,7 @@ def describe_software() -> SoftwareInfo:
 
 
 def git_commit(folder: Path | None = None) -> GitCommit | None:
-    """Return the state of the package's Git checkout, or None if it is not in one.
-
-    Parameters
-    ----------
-    folder : Path, optional
-        Directory that contains ``provenance.py``; defaults to this module's.
-    """
+    """Return the state of the package's Git checkout, or None if it is not in one."""
     folder = folder or Path(__file__).parent
     # A virtual environment inside an unrelated checkout is not tracked by it.
     if _git(folder, "ls-files", "--error-unmatch", "provenance.py") is None:
@@ -233,13 +223,7 @@ def _loaded_commit() -> GitCommit | None:
 
 
 def recorded_variables(variables: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the variables that can affect a measurement, with secrets redacted.
-
-    Parameters
-    ----------
-    variables : mapping, optional
-        Names and values; by default the environment of this process.
-    """
+    """Return the variables that can affect a measurement, with secrets redacted."""
     variables = os.environ if variables is None else variables
     return {
         name: WITHHELD if SECRET_NAME.search(name) else redact_url_logins(value)

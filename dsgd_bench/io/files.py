@@ -225,8 +225,6 @@ def disk_full_message(error: BaseException, path: Path | None = None) -> str:
 
     Parameters
     ----------
-    error : BaseException
-        The exception to examine.
     path : Path, optional
         The file being written; defaults to the file name in the exception, if any.
     """

@@ -61,8 +61,6 @@ class TableLayout:
 
     Attributes
     ----------
-    separator : str
-        The cell separator.
     header : list of str
         Cells of the header; empty if there is none.
     header_row : int
@@ -175,8 +173,6 @@ def detect_layout(
     ----------
     head : str
         The first `SAMPLE_CHARACTERS` of the table. Lines end in a line feed.
-    separator : str
-        The separator, if it is known.
     header : bool or int, optional
         Whether there is a header, or the number of its row, if that is known.
 

@@ -76,12 +76,8 @@ class ClassifierSettings:
     ----------
     regularization : float
         L2 regularization coefficient c.
-    seed : int
-        Seed of the initial model.
     dtype : str
         ``"float32"`` or ``"float64"``.
-    device : Device
-        Compute device.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph.
 

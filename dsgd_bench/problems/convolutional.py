@@ -57,8 +57,6 @@ class ConvClassifier(Classifier):
     augmentation : bool
         Whether each training image is randomly shifted and flipped. Evaluation uses
         the unmodified images.
-    setup : ClassifierSettings
-        Common classifier settings.
     normalization : bool
         Whether each channel is standardized.
 

@@ -66,8 +66,6 @@ class LabeledData:
     labels : NDArray
         Training labels, shape (samples,): integers in ``range(classes)``, or regression
         targets with the dtype of the inputs.
-    held_inputs, held_labels : Array, NDArray
-        Inputs and labels of the held-out samples.
     classes : int
         Number of classes, or 1 for regression: the number of outputs of a model.
     preprocessing : mapping of str to array

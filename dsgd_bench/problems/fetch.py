@@ -30,8 +30,6 @@ def fetch(
 
     Parameters
     ----------
-    data_set : DataSet
-        Data set to download.
     folder : Path
         Data folder, created if necessary.
     make_progress_bar : callable

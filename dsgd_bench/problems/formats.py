@@ -53,8 +53,6 @@ def unpack(
 
     Parameters
     ----------
-    content : bytes
-        Content of the archive.
     name : str
         File name of the archive, ending in ``.tar.gz`` or ``.gz``.
     size_limits : mapping

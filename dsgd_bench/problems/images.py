@@ -124,10 +124,6 @@ def draw_transforms(
 
     Parameters
     ----------
-    seed : int
-        Seed of the trial.
-    indices : NDArray[numpy.intp]
-        Sample indices of the batch.
     out : NDArray[numpy.int64]
         Output of shape (3, batch): the vertical and horizontal shifts, from
         -`MAX_SHIFT_PIXELS` to `MAX_SHIFT_PIXELS`, and the flip flags, 0 or 1.

@@ -31,8 +31,6 @@ class LibsvmLines(io.RawIOBase):
     ----------
     number : int
         Number of the most recently read line, or 0 before the first.
-    line : bytes
-        The most recently read line.
     """
 
     def __init__(self, file: BinaryIO) -> None:

@@ -31,8 +31,6 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Problem]:
 
     Parameters
     ----------
-    name : str
-        Name of the plug-in in trials.
     build : callable
         A class or factory function. Its keyword-only arguments are the settings. It
         receives ``seed`` and ``dtype`` if it has arguments with these names, and runs
@@ -88,15 +86,11 @@ class PluginProblem(ProblemExtras):
 
     Parameters
     ----------
-    name : str
-        Name used in error messages.
     instance : object
         Must have the integers ``samples`` and ``dimension``, and a method
         ``gradient(x, indices, out)`` that writes the mean gradient of a mini-batch and
         returns its mean loss. Optional members are ``initial()``, ``labels``,
         ``optimum`` and ``evaluate(x)``, which returns a loss or (loss, accuracy).
-    dtype : numpy.dtype
-        Element type of the model and the gradient.
 
     Raises
     ------

@@ -23,8 +23,6 @@ def draw_subsample(
 
     Parameters
     ----------
-    samples : int
-        Size of the training set.
     subsample_size : int
         Number of samples to draw without replacement, or 0 for all.
     seed : int

@@ -217,8 +217,6 @@ def partition_dirichlet(
     alpha : float
         Concentration: 0.1 leaves most of a class on one or two ranks, 100 is nearly
         even.
-    random : numpy.random.Generator
-        Source of the proportions and of the assignment of samples.
 
     Returns
     -------

@@ -34,8 +34,6 @@ def peak_bytes(
 
     Parameters
     ----------
-    facts, setup : Facts, Setup
-        The algorithm and its settings.
     is_replicated : bool
         Whether the worker has several ranks that each hold the whole model.
     offloads : bool

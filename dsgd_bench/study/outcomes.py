@@ -81,13 +81,9 @@ class StudyOutcome:
 
     Attributes
     ----------
-    folder : Path
-        The study's results folder.
     since : float
         Start time of this run, by the file system's clock. Trials that have failed
         since then are not run again, so it is 0 if all earlier failures are kept.
-    machine : Machine
-        The machine on which the trials run.
     finished : int
         Number of trials that this run finished or omitted.
     skipped : list of Trial

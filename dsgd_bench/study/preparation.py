@@ -38,8 +38,6 @@ class Site:
 
     Attributes
     ----------
-    machine : Machine
-        The machine file's description.
     nodes_of : str
         The study's nodes: those of the enclosing ``job`` or of this host, of a
         new job on the ``machine``, or of a simulated ``network``.

@@ -114,12 +114,8 @@ def run_study(  # noqa: PLR0913 (the last three depend on the place)
 
     Parameters
     ----------
-    study, machine : Study, Machine
-        The study, and the machine on which it runs.
     results : Path
         Parent directory of the study's results folder.
-    display : StudyDisplay
-        Progress display.
     execute : callable, optional
         Runs one trial. The default starts ranks with the machine's launcher, once for
         each `series` of trials.

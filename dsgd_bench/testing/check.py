@@ -39,8 +39,6 @@ class ContractResult:
 
     Attributes
     ----------
-    contract : Contract
-        The contract.
     backend : str
         ``"virtual"`` or ``"mpi"``; empty if the contract does not apply.
     violation : Violation, optional

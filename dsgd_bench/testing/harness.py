@@ -77,12 +77,6 @@ class ScriptedProblem:
     ----------
     rank : int
         The rank that computes the gradients.
-    start : array of shape (dim,)
-        The initial model.
-    slope : callable
-        See `GradientFunction`.
-    put : callable
-        See `ToDevice`.
     """
 
     labels = None

@@ -49,10 +49,6 @@ class LaunchedRanks:
 
     Parameters
     ----------
-    fabric : MpiFabric
-        Fabric that spans all ranks of the job.
-    watchdog : Watchdog
-        Monitors the progress of the ranks.
     transport : str
         The machine file's transport for vectors within a node.
 

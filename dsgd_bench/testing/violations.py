@@ -126,8 +126,6 @@ def to_contract_error(
 
     Parameters
     ----------
-    error : Exception
-        The exception, with its traceback.
     source : str
         The algorithm's source file. The message cites the innermost line in this file.
     rank, step : int

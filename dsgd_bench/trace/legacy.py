@@ -170,10 +170,6 @@ def add_missing_variables(arrays: Arrays, schema: int, ranks: int, kind: str) ->
         step times.
     schema : int
         One of `READABLE_SCHEMAS`.
-    ranks : int
-        Number of ranks of the trial.
-    kind : str
-        Name of the algorithm.
 
     Raises
     ------

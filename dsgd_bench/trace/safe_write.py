@@ -24,11 +24,6 @@ WRITE_ERRORS = (OSError, RuntimeError, ValueError)
 class DeferredErrorFile(io.FileIO):
     """A new file that records its first write error instead of raising it.
 
-    Attributes
-    ----------
-    error : OSError or None
-        The first error that occurred.
-
     Raises
     ------
     OSError

@@ -121,15 +121,7 @@ class Budget:
         return self._seconds
 
     def allows_step(self, steps: int, elapsed: float) -> bool:
-        """Return whether this rank should take another step.
-
-        Parameters
-        ----------
-        steps : int
-            Steps this rank has taken.
-        elapsed : float
-            Seconds since its clock started.
-        """
+        """Return whether this rank should take another step."""
         if self._expired is not None and self._expired():
             self._seconds = 0.0
         if self._synchronous:

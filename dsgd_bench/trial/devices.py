@@ -95,12 +95,8 @@ def with_transport(
     ----------
     fabric : Fabric
         The base fabric of all ranks; a simulated one is returned unchanged.
-    device : Device
-        The result of `select_device`.
     transport : str
         The machine file's transport for host or GPU vectors, whichever applies.
-    model_bytes : int
-        Size of the model in bytes.
     gpu : GpuSpec, optional
         The machine file's GPU settings, which select the library for collectives.
     has_collectives : bool

@@ -127,13 +127,6 @@ class ReplayedTimes:
 def for_rank(spec: ComputeSpec, *, seed: int, rank: int) -> GradientTimes:
     """Return the gradient times of one rank.
 
-    Parameters
-    ----------
-    spec : ComputeSpec
-        The trial's compute settings.
-    seed, rank : int
-        Select the stream of random numbers.
-
     Raises
     ------
     TraceError

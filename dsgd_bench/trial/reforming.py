@@ -82,8 +82,6 @@ class MemberSegment(Segment):
 
     Parameters
     ----------
-    run : Reforming
-        The trial's sequence of segments.
     fabric : Fabric
         The fabric over the members, with any slow links.
     membership : Membership

@@ -76,8 +76,6 @@ def resume_error(
 
     Parameters
     ----------
-    kind, settings
-        The algorithm and its settings.
     ranks : int
         Number of ranks, including servers.
     launch : callable, optional

@@ -46,10 +46,6 @@ def models_per_gradient(
 
     Parameters
     ----------
-    algorithm : Algorithm
-        The algorithm, which declares its communication cost.
-    run : RunMetrics
-        A run, which supplies the settings and the number of ranks.
     exchanges : float or None
         Measured pairwise exchanges per gradient, used if the cost has no upper limit.
     """

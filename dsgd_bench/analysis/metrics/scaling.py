@@ -45,8 +45,6 @@ class ScalingCurve:
     ----------
     algorithm : str
         Label of the algorithm and of any other settings that the study varies.
-    workers : int
-        Number of ranks that compute gradients.
     runs : tuple of RunMetrics
         The runs, all of which have a positive `excess`.
     """

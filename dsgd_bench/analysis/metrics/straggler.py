@@ -21,8 +21,6 @@ class PaperPoint:
 
     Attributes
     ----------
-    algorithm : str
-        Name of the paper's algorithm in this project.
     factor : float
         Slowdown factor of the single straggler; 1 without slowdown.
     seconds : float

@@ -103,16 +103,10 @@ def select_in_folder(
 
     Parameters
     ----------
-    folder : Path
-        The study folder.
     ids : mapping of TrialFolder to str
         The id of each trial that has started.
     runs : sequence of RunMetrics
         The runs of those that have ended.
-    is_simulated : bool
-        Whether these trials are the simulated ones.
-    viewpoint : Viewpoint
-        The answer that is wanted.
 
     Raises
     ------

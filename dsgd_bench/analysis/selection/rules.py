@@ -91,8 +91,6 @@ class Candidate:
         Its settings, with the nodes that it ran on, if they are known.
     plugins : mapping of str to str
         The file or module of each of its plug-ins, by the hash of the code.
-    progress : Progress
-        Its state in the results folder.
     """
 
     trial: TrialInfo

@@ -140,13 +140,6 @@ def censored_estimate(
     """Return the median of exact and censored values; the latter count as infinite.
 
     None if there is no exact value. An infinite median has a `bound`.
-
-    Parameters
-    ----------
-    values : sequence of float
-        The values that are known exactly.
-    lower_bounds : sequence of float
-        One lower bound for each censored value.
     """
     result = estimate([*values, *[inf] * len(lower_bounds)]) if values else None
     if result is None or result.value < inf:
@@ -167,15 +160,6 @@ def ratio_of_medians(
     The two samples are resampled independently. If either has fewer than `MIN_RUNS`
     runs, the bounds are the extreme ratios of single runs instead of an interval.
     Return None if a sample is empty or the denominator has a non-positive value.
-
-    Parameters
-    ----------
-    numerator, denominator : sequence of float
-        One value per run, all in the same unit.
-    resamples : int
-        Number of bootstrap samples.
-    seed : int
-        Seed of the resampling: the same runs always give the same interval.
     """
     count = min(len(numerator), len(denominator))
     if not count or median(denominator) == 0.0 or min(denominator) <= 0.0:

@@ -29,8 +29,6 @@ class Ticket:
 
     Attributes
     ----------
-    path : Path
-        The ticket file.
     descriptor : int
         File descriptor that holds the lock; a process that inherits it shares the lock.
     """

@@ -62,8 +62,6 @@ def run_command(
 
     Parameters
     ----------
-    command : sequence of str
-        The command and its arguments.
     cluster : str, optional
         The cluster to query, or "" for this host's default. If None, the environment
         selects the cluster.

@@ -137,8 +137,6 @@ def check_script(text: str, template: str, jobs: int) -> None:
 
     Parameters
     ----------
-    text : str
-        The script.
     template : str
         Name of its template, for the error message.
     jobs : int
@@ -240,11 +238,6 @@ def variables_to_hide(text: str) -> dict[str, str]:
     """Return the environment variables to hide from sbatch, each with the reason.
 
     A variable would override the corresponding ``#SBATCH`` line of the script.
-
-    Parameters
-    ----------
-    text : str
-        The script.
 
     Raises
     ------

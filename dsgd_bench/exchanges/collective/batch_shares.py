@@ -57,8 +57,6 @@ def divide_batch(
 
     Parameters
     ----------
-    total : int
-        Number of samples.
     speeds : array of shape (ranks,)
         Positive speeds or fixed shares, in any unit.
     limits : int or array of shape (ranks,), optional
@@ -133,8 +131,6 @@ class Balancer:
     ----------
     total : int
         Number of samples in a full global batch.
-    ranks : int
-        Number of ranks that share it.
     limits : int or array of shape (ranks,), optional
         The largest number of samples that a rank can take.
     least : int

@@ -44,8 +44,6 @@ class ShareExchange:
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     balancer : Balancer
         A new balancer, with the same arguments on all ranks.
     state : CheckpointState

@@ -57,8 +57,6 @@ class DifferenceGossip(CollectiveResource):
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     like : array of shape (dim,)
         Template for length, dtype and device. GPU vectors are encoded on the GPU.
     cycle : sequence of (mapping of int to float, sequence of int)

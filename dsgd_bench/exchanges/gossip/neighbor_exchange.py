@@ -27,13 +27,7 @@ Transfer = tuple[Sequence[AddressedBuffer], Sequence[AddressedBuffer]]
 
 
 class NeighborExchange(CollectiveResource):
-    """Concurrent sends and receives with several ranks; construction is collective.
-
-    Parameters
-    ----------
-    fabric : Fabric
-        This rank's fabric.
-    """
+    """Concurrent sends and receives with several ranks; construction is collective."""
 
     def __init__(self, fabric: Fabric) -> None:
         self._fabric, self._ledger = fabric, fabric.ledger

@@ -60,14 +60,10 @@ class EdgeRingBuffers(CollectiveResource):
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     like : array of shape (dim,)
         Template for the length and dtype of a message.
     sources, targets : sequences of int
         Ranks that this rank receives from and sends to; consistent across all ranks.
-    slots : int
-        Number of slots per edge.
 
     Raises
     ------

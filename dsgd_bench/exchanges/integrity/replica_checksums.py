@@ -24,8 +24,6 @@ class ReplicaChecksums:
 
     Parameters
     ----------
-    fabric : Fabric
-        This rank's fabric.
     replica : array of shape (dim,)
         This rank's initialized replica, in host memory.
     sample : slice

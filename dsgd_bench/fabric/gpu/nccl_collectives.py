@@ -112,8 +112,6 @@ class NcclConnection:
         The communicator.
     stream : SideStream
         The stream on which it queues its collectives.
-    gpu : Device
-        This rank's GPU.
     tested_bytes : int
         Size of the largest all-reduce of its self-test.
     has_all_pairs : bool

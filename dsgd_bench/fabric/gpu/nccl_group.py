@@ -16,8 +16,6 @@ class NcclGroupVectors:
     ----------
     nccl : NcclCollectives
         The collectives over the group's ranks; released by `close`.
-    gpu : Device
-        This rank's GPU.
     length, dtype
         Size and type of `model` and `gradient`. The leader needs neither vector.
     """

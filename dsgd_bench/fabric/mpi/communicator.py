@@ -81,10 +81,6 @@ class Communicator:
 
     Attributes
     ----------
-    comm : MPI.Intracomm
-        The duplicated communicator.
-    rank, size : int
-        This rank's zero-based index, and the number of ranks.
     near : frozenset of int
         Ranks whose windows are in shared memory with this rank, including itself.
     has_request_rma : bool

@@ -100,11 +100,6 @@ def create_world_fabric() -> "MpiFabric":
 class MpiFabric(Communicator):
     """The fabric of one rank over an MPI communicator.
 
-    Parameters
-    ----------
-    comm : MPI.Intracomm
-        The participating ranks. It is duplicated to isolate the fabric's traffic.
-
     Attributes
     ----------
     all_reduces : AllReduces

@@ -19,8 +19,6 @@ def query_library(path: str, memory_kind: str) -> bool:
 
     Parameters
     ----------
-    path : str
-        The shared library.
     memory_kind : str
         ``"cuda"`` or ``"rocm"``.
     """

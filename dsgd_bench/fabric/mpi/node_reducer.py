@@ -39,8 +39,6 @@ class NodeReducer:
 
     Parameters
     ----------
-    fabric : MpiFabric
-        The fabric over all ranks.
     node, cross_node : MPI.Intracomm and AllReduces
         See `SharedVector`.
     cpu_atomics : bool

@@ -128,8 +128,6 @@ class ProgressThread:
         ----------
         transfer : object
             A key for the transfer.
-        nbytes : int
-            The size of the transfer.
         advance : callable, optional
             Called at every poll, in the order of registration; returns whether data
             moved. It must be thread-safe, and a poll that is under way may call it once

@@ -69,8 +69,6 @@ def create_host_fabric(
 
     Parameters
     ----------
-    fabric : MpiFabric
-        The fabric over all ranks.
     requested : str
         ``"shared"``, ``"mpi"``, or ``"auto"`` for shared memory where that works.
     model_bytes : int
@@ -173,12 +171,8 @@ class SharedMemoryFabric(WrappedFabric):
 
     Parameters
     ----------
-    fabric : MpiFabric
-        The fabric over all ranks.
     node : MPI.Intracomm
         The ranks of this node, in global rank order; freed by `close`.
-    transport : HostTransport
-        The result of `choose_transport`.
     model_bytes : int
         Size of the largest vector that is expected.
     """

@@ -81,8 +81,6 @@ class MpiWindow:
         This rank's communicator. The constructor is collective over it.
     length : int
         Number of elements on this rank, initialized to zero. Ranks may differ.
-    dtype : dtype
-        Element type.
     create_window : callable
         Window factory; by default the library allocates the memory.
     reach : frozenset of int

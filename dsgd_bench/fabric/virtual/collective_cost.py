@@ -206,8 +206,6 @@ def collective_seconds(
         An algorithm name from `COLLECTIVE_ALGORITHMS`, or ``hierarchical``.
     nbytes : float
         Size in bytes of each rank's result.
-    links : LinkParameters
-        The link parameters.
     """
     if algorithm == "at-once":
         return links.all_pairs(nbytes / len(links.nodes))

@@ -56,12 +56,6 @@ class CpuContention:
 
     Parameters
     ----------
-    world : Scheduler
-        The simulation's scheduler.
-    network : FlowInterconnect
-        The network that carries the traffic.
-    rank : int
-        The rank that computes the gradient.
     timers : CategoryTimers
         The timers. Lost time counts as computation, as it would in a real measurement.
     """

@@ -23,8 +23,6 @@ class InFlightMessage:
 
     Attributes
     ----------
-    source, target : int
-        Sending and receiving rank.
     values : array
         Copy of the payload, taken at send time.
     size : float

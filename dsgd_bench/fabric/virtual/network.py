@@ -132,10 +132,6 @@ class Interconnect:
 
     Parameters
     ----------
-    spec : NetworkSpec
-        The network parameters.
-    size : int
-        Number of ranks.
     model_bytes : int
         Size of the model in memory. On the wire it is a proxy for a model of
         `spec.wire_bytes`.

@@ -56,8 +56,6 @@ def compute_round_loads(
     ----------
     algorithm : str
         An algorithm that `collective_cost.generate_rounds` supports.
-    nodes : list of int
-        The node of each rank.
     route : callable
         Returns the links between two ranks of different nodes.
     """

@@ -73,8 +73,6 @@ class Scheduler:
 
     Parameters
     ----------
-    size : int
-        Number of ranks.
     network : AdversarialNetwork or Interconnect
         The cost model. A `AdversarialNetwork` selects strict mode, which is adversarial
         and checks for misuse. An `Interconnect` selects fast mode, which skips

@@ -29,8 +29,6 @@ class StrictWindow:
 
     Parameters
     ----------
-    fabric : VirtualRank
-        This rank.
     parts : list of array
         The window memory of each rank.
     network : AdversarialNetwork

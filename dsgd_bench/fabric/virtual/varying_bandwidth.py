@@ -97,8 +97,6 @@ def available_fractions(
     ----------
     network : NetworkSpec
         Provides the background traffic and the recorded bandwidths.
-    seed : int
-        Seed of the background traffic.
     per_byte : sequence of float
         Serialization time of each port, in seconds per byte.
     """

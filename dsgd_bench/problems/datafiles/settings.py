@@ -44,16 +44,8 @@ class FileSettings:
         Name of the label column; the last column if empty.
     drop : tuple of str
         Names of columns to ignore.
-    task : str
-        See `Task`.
-    scaling : str
-        See `Scaling`.
-    separator, decimal, header
-        See `Separator`, `DecimalMark` and `Header`.
     categorical : tuple of str
         Names of columns whose values are categories, even if they look like numbers.
-    totals : str
-        See `TotalsRule`.
     encoding : str
         Name of the Python codec of a CSV file.
     """

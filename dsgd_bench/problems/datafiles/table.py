@@ -122,18 +122,12 @@ class Table:
 
     Attributes
     ----------
-    features : sequence of Column
-        The feature columns.
-    label : Column
-        The label column.
     locate : callable
         Describes the position in the file of the row with a given index.
     notation : Notation, optional
         Notation of the numbers in text columns, if the reader has determined it.
     test_rows : int
         Number of final rows that the file provides as a test set.
-    origin : Origin
-        The reader's report.
     """
 
     features: Sequence[Column]

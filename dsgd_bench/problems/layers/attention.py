@@ -32,8 +32,6 @@ class Embedding:
         Allocates the layer's buffers and its slice of the model.
     sequences : NDArray[numpy.int64]
         Input tokens, shape (sequences, positions).
-    vocabulary_size : int
-        Vocabulary size.
     out, grad_out : array of shape (sequences * positions, width)
         The residual stream, which this layer initializes, and its gradient.
     """
@@ -167,8 +165,6 @@ class Attention:
 
     Parameters
     ----------
-    builder : NetworkBuilder
-        Allocates the layer's buffers.
     rows : array of shape (sequences * positions, 3 * width)
         Q, K and V concatenated along the columns, each ordered by head.
     out : array of shape (sequences * positions, width)

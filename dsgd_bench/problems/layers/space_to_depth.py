@@ -34,8 +34,6 @@ class SpaceToDepth:
 
     Parameters
     ----------
-    builder : NetworkBuilder
-        Allocates the buffer.
     original : FeatureMaps
         Original feature maps, of even height and width.
 
@@ -72,12 +70,8 @@ class SpaceToDepthConvolution:
 
     Parameters
     ----------
-    builder : NetworkBuilder
-        Allocates the layer's buffers.
     source : FeatureMaps
         Input, of even height and width.
-    channels : int
-        Number of output channels.
     part : slice
         Slice of the model that holds the weights; see `Convolution`.
     size : int

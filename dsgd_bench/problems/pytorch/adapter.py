@@ -136,14 +136,8 @@ class TorchProblem(ProblemExtras):
         Shape of one sample, or empty for flat samples.
     seed : int
         Seed of the initial model and of the module's random numbers.
-    dtype : numpy.dtype
-        Element type of the model and the gradient.
-    device : Device
-        Device that stores the model and the gradient.
     arguments : mapping, optional
         Keyword arguments of the user's function.
-    usage : Usage, optional
-        Where and how the module runs.
 
     Raises
     ------

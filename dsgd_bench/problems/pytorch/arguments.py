@@ -47,8 +47,6 @@ def study_settings(own: Keys, given: Mapping[str, Any]) -> Keys:
 
     Parameters
     ----------
-    own : dict
-        The settings of the kind.
     given : mapping
         The table, whose ``workload`` or ``module`` may be a list to sweep.
 

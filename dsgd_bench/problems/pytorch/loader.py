@@ -31,10 +31,6 @@ def build_module(
     ----------
     name : str
         Value of the ``module`` setting.
-    shape : tuple of int
-        Shape of one sample.
-    classes : int
-        Number of classes in the data.
     seed : int
         Seed of the generators that initialize the parameters.
     arguments : mapping, optional

@@ -55,8 +55,6 @@ class LoaderPool:
 
     Parameters
     ----------
-    count : int
-        Number of loaders.
     source : callable
         Returns the workload and its `UserCode` in a new interpreter; it is pickled.
     dtype : torch.dtype

@@ -196,8 +196,6 @@ class TorchContext:
 
     Parameters
     ----------
-    device : Device
-        Device that stores the flat vectors.
     purpose : str
         Selects the stream. An optimizer has its own, because a helper thread may take a
         step during a gradient.

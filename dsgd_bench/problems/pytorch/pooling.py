@@ -29,8 +29,6 @@ class BatchValue:
 
     Attributes
     ----------
-    value : float
-        The function's result.
     weights : mapping of str to float
         Possible weights of the batch, by name; `SAMPLES` is always among them.
     is_empty : bool

@@ -52,8 +52,6 @@ class PoolingMethod:
 
     Attributes
     ----------
-    pooling : Pooling
-        Combines the values of batches.
     joins : bool
         Whether the function is instead called once, on all outputs and targets.
     caveat : str

@@ -100,8 +100,6 @@ class Batching:
 
     Attributes
     ----------
-    order : DataOrder
-        The order of the samples.
     kept : int
         Number of samples in an epoch, which ``drop_last`` may have reduced.
     batch_size : int

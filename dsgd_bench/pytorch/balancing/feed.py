@@ -71,8 +71,6 @@ class Feed:
 
     Parameters
     ----------
-    division : Division
-        The source of the batches.
     passes : int
         Batches in a step.
 

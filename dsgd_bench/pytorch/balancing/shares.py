@@ -28,10 +28,6 @@ class SharedBatches:
 
     Parameters
     ----------
-    batching : Batching
-        The global batches.
-    rank : int
-        This rank.
     shares : sequence of float
         The relative share of each rank.
     limits : sequence of int or None

@@ -20,8 +20,6 @@ class GradientWeights:
 
     Parameters
     ----------
-    model : LocalModel
-        The user's model.
     expected : callable
         Returns the weight of the step whose backward passes are running.
     """

@@ -31,12 +31,6 @@ class FirstStepChecks:
 
     Parameters
     ----------
-    fabric : MpiFabric
-        The fabric of all ranks, of which there are several.
-    model : LocalModel
-        The user's model.
-    settings : LoopSettings
-        The algorithm.
     has_shares : bool
         Whether a sampler divides each batch, and weights the gradients by the shares.
     in_framework : bool

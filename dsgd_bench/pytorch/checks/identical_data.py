@@ -78,10 +78,6 @@ class IdenticalDataCheck:
 
     Parameters
     ----------
-    fabric : MpiFabric
-        The fabric of all ranks.
-    model : LocalModel
-        The user's model.
     steps : int
         Number of gradients to compare, at which the ranks' models must still be equal.
     """

@@ -91,8 +91,6 @@ class ServerRates:
     fabric : Fabric
         This rank's fabric, whose last rank is the server; the constructor is
         collective.
-    groups : int
-        Number of parameter groups.
     """
 
     def __init__(self, fabric: Fabric, groups: int) -> None:

@@ -46,8 +46,6 @@ class SteppedAlgorithm:
 
     Attributes
     ----------
-    steps : generator
-        The algorithm's generator.
     request : GradientRequest or None
         The request in which the algorithm is suspended; None between steps.
     """

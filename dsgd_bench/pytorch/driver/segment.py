@@ -30,12 +30,6 @@ class Segment:
 
     Parameters
     ----------
-    settings : LoopSettings
-        The algorithm.
-    worker : LoopWorker
-        The algorithm's worker.
-    model : LocalModel
-        The module, which provides the gradients.
     x : array of shape (dim,)
         The initial model, which holds the final one after `drain`.
     global_steps : int

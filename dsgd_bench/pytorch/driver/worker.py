@@ -42,12 +42,6 @@ class LoopOptimizer(UntimedOptimizer):
 
     Parameters
     ----------
-    flat : FlatOptimizer
-        The user's optimizers.
-    model : LocalModel
-        The model that they train.
-    settings : LoopSettings
-        The algorithm and the clipping norm.
     fabric : Fabric
         This rank's fabric; the constructor is collective.
 

@@ -104,8 +104,6 @@ class ManagedOptimizer(DistributedOptimizer):
     ----------
     model, optimizer
         The user's plain model and optimizer.
-    method : Method
-        The algorithm and its settings.
     remedy : str
         Ends the warning that a rank's own model is evaluated or saved.
 

@@ -66,14 +66,10 @@ class LoopSetup(Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
-    algorithm : AlgorithmSpec
-        The algorithm and its settings.
     model_bytes, dtype
         Size and element type of the model vector.
     optimizer, lr
         Class name and initial learning rate of the user's optimizer.
-    sources : dict
-        Sources of the plug-ins that the algorithm uses.
     ranks_per_worker : int
         Number of ranks that form one worker, of which the first records the trace.
     """
@@ -114,10 +110,6 @@ class LoopTrace:
     ----------
     folder : path-like
         The results folder, as named on rank 0; created if necessary.
-    world : MpiFabric
-        The fabric of all ranks.
-    setup : LoopSetup
-        The description of the loop.
 
     Raises
     ------

@@ -60,10 +60,6 @@ class OpenBlock(NamedTuple):
         Ends the block after an exception.
     ranks_per_worker, has_server : int, bool
         How the block divides the ranks.
-    algorithm : str
-        The name of its algorithm.
-    watch : BlockWatch
-        Its view of the other ranks.
     """
 
     exchange: Callable[[Contribution], list[Contribution]]

@@ -29,10 +29,6 @@ class BackwardOverlap:
 
     Parameters
     ----------
-    model : LocalModel
-        The user's model.
-    staged : StagedGradient
-        The worker's gradient.
     agree : callable or None
         Returns whether any worker has passed True; collective. None if the algorithm
         has no buckets, so that only the average within this worker overlaps.

@@ -67,12 +67,6 @@ class StagedGroupGradient:
 
     Parameters
     ----------
-    group : RankGroup
-        The worker's ranks.
-    vectors : SharedGroupVectors
-        Their gradients.
-    model : LocalModel
-        The leader's model.
     in_background : bool
         Whether a helper thread averages. Buckets would start later that way.
     """

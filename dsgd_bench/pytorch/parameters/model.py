@@ -39,8 +39,6 @@ class LocalModel:
 
     Attributes
     ----------
-    module : torch.nn.Module
-        The user's model.
     names, parameters : list
         The trainable parameters and their names; tied ones once.
     is_sharded : bool

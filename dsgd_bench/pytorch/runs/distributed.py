@@ -154,12 +154,6 @@ class DistributedRun:
 
     Attributes
     ----------
-    steps : int
-        Steps that this rank has taken.
-    is_damaged : bool
-        Whether an exception has cut a step or a pause short, so that the run must fail.
-    has_arrays : bool
-        Whether the algorithm has a state of its own.
     overlap : BackwardOverlap or None
         The overlap of the gradient's averaging with the backward pass.
     on_state : callable

@@ -41,8 +41,6 @@ class Meeting:
         The fabric of all the block's ranks, without and with its transport.
     workers : int
         Number of ranks that take steps.
-    settings : LoopSettings
-        The algorithm.
     """
 
     def __init__(

@@ -98,10 +98,6 @@ class FigureKind(Generic[Subject]):
 
         Parameters
         ----------
-        subject : Subject
-            The subject, which is passed to `data`.
-        folder : Path
-            Output folder.
         stem, caption_prefix : str
             Prefixes of the file name and the caption that identify the subject; empty
             for a figure that covers all studies.
@@ -172,8 +168,6 @@ class RenderedFigure:
         The PNG file, with a light background.
     extra_files : tuple of Path
         The CSV file of its data, and the files in any additional formats.
-    caption : str
-        One-sentence description of the figure.
     svg : str
         SVG source for the HTML page, which adapts to light and dark themes; empty
         if the page does not show the figure.
@@ -248,8 +242,6 @@ def add_legend(
     figure : Figure
         Must have its final width, and the height it needs with a one-row legend. It is
         enlarged for any further rows, so that the panels keep their height.
-    handles : sequence of artists
-        One artist per legend entry.
     names : sequence of str, optional
         Legend labels; by default the labels of the artists. The label of an algorithm
         is spelled as in its paper.

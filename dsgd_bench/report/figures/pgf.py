@@ -45,7 +45,6 @@ class LatexFreeRenderer(RendererPgf):
 
     Parameters
     ----------
-    figure : Figure
     path : Path
         Path of the PGF file. Raster images are written next to it during drawing.
     """

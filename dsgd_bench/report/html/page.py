@@ -50,7 +50,6 @@ def render(
 
     Parameters
     ----------
-    studies : sequence of StudyReport
     command : str
         The command that generated the report, shown as the page's last line.
     drawings : sequence of EmbeddableFigure

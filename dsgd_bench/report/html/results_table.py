@@ -39,8 +39,6 @@ class RankedTable:
 
     Attributes
     ----------
-    table : ReportTable
-    ranking : list of RankedRow
     bars : list of dict
         Fraction of the time in each time category, for each row.
     roles : list of str

@@ -180,7 +180,6 @@ def render_html(
 
     Parameters
     ----------
-    table : ReportTable
     bars : sequence of mappings, optional
         For each row, the fraction of time (0 to 1) in each time category. These are
         drawn as a stacked bar next to the comparison with the reference algorithm.

@@ -107,10 +107,6 @@ def trial_command(
     ----------
     job_file : Path
         JSON file that describes the trial; the ranks need no other configuration.
-    ranks : int
-        Number of ranks.
-    machine : Machine
-        The machine whose launcher is used.
     python : str
         Interpreter of every rank, usually ``sys.executable``.
     placement : sequence of str

@@ -123,13 +123,7 @@ def _find_users_stop_file() -> str | None:
 
 
 class StopMonitor:
-    """Context manager that polls `is_stop_due` in a background thread.
-
-    Parameters
-    ----------
-    margin : float
-        Number of seconds before the end of the job at which to stop.
-    """
+    """Context manager that polls `is_stop_due` in a background thread."""
 
     def __init__(self, margin: float) -> None:
         self._margin = margin

@@ -61,8 +61,6 @@ class Venue:
 
     Attributes
     ----------
-    machine : Machine
-        The machine file's settings.
     rank_nodes : sequence of str
         The node of each rank, inside an MPI job.
     is_remote : bool

@@ -38,10 +38,6 @@ class FailedForms:
 
     Parameters
     ----------
-    planned : sequence of Trial
-        The trials of the study.
-    places : TrialLocator
-        The study's results folder.
     since : float
         Time of the file system before which failures do not count.
     """

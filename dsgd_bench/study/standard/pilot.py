@@ -50,8 +50,6 @@ class Pilot:
     ----------
     planned : sequence of Trial
         The trials of the study. A resubmitted job lacks those that have finished.
-    places : TrialLocator
-        The study's results folder.
     failed : FailedForms, optional
         The forms that cannot win; by default those with any recorded failure.
     """

@@ -57,8 +57,6 @@ class PlanRequest(Struct, frozen=True):
         The same for all requests of this size and these settings.
     reservation : str
         The key of the command's place in the `command_record`.
-    line : str
-        The user's command line.
     confirms : bool
         Whether that has ``--confirm``.
     """

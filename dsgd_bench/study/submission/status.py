@@ -79,8 +79,6 @@ class StatusSummary:
 
     Attributes
     ----------
-    folder : Path
-        The study's results folder.
     trials : dict of str to (str, str)
         Trial id -> (description, one of `STATE_EXPLANATIONS`).
     reasons : dict of str to str
@@ -159,8 +157,6 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
 
     Parameters
     ----------
-    folder : Path
-        Results of one study.
     study : Study, optional
         Selects the trials; by default all that were requested or have a folder,
         except those with earlier settings that nothing will continue.

@@ -59,27 +59,7 @@ and with PyTorch."""
 
 @dataclass(frozen=True)
 class ProblemOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench problems``.
-
-    Attributes
-    ----------
-    names : tuple of str
-        Names of the networks, from `NETWORKS`.
-    device : str
-        ``"cpu"`` or ``"cuda"``.
-    batches : tuple of int
-        Batch sizes; empty for each network's default.
-    dtype, precision : str
-        Element type, and the precision of float32 products on a GPU.
-    threads : int
-        Number of BLAS threads, for both the built-in problems and PyTorch.
-    torch, compiled : bool
-        Whether to compare with PyTorch, and also with `torch.compile`.
-    json : Path or None
-        Output file for all samples.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench problems``."""
 
     names: tuple[str, ...] = tuple(NETWORKS)
     device: str = "cpu"
@@ -207,8 +187,6 @@ class GradientTimings:
 
     Attributes
     ----------
-    name : str
-        Name of the network in `NETWORKS`.
     batch, dimension : int
         Batch size and number of model parameters.
     lower_bound : float
@@ -404,8 +382,6 @@ def time_gradients(
         Functions by name. Each computes one gradient and returns when it is complete.
     batches : sequence of array
         Batches to cycle through.
-    options : ProblemOptions
-        Numbers of timed iterations, warm-up iterations and threads.
     """
     calls = {}
     for name, variant in variants.items():

@@ -58,8 +58,6 @@ class KernelCase:
 
     Attributes
     ----------
-    name : str
-        Name of the operation.
     fused, naive : callable
         The suite's implementation, and the plain NumPy or CuPy expression.
     nbytes : int

@@ -77,23 +77,7 @@ TorchStepFactory = Callable[[TorchUpdate], Kernel]
 
 @dataclass(frozen=True)
 class KernelOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench kernels``.
-
-    Attributes
-    ----------
-    sizes : tuple of int
-        Model sizes in bytes.
-    device, precision : str
-        See `dsgd_bench.arrays.get_device`.
-    dtype : str
-        ``"float32"`` or ``"float64"``.
-    json : Path or None
-        Output file for all samples, with provenance.
-    torch : bool
-        Whether to compare optimizer steps on the host with PyTorch, if it is installed.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench kernels``."""
 
     sizes: tuple[int, ...] = (4 * MIB, 100 * MIB)
     iterations: int = 9
@@ -142,8 +126,6 @@ class KernelTimings:
 
     Attributes
     ----------
-    case : KernelCase
-        The operation.
     size : str
         Human-readable model size; empty for matrix products.
     fused, naive, reference : list of float

@@ -46,17 +46,7 @@ serialization time on the links."""
 
 @dataclass(frozen=True)
 class LinkOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench links``.
-
-    Attributes
-    ----------
-    sizes : tuple of int
-        Model sizes in bytes.
-    machine : Path or None
-        Machine file, which defines how ranks are launched and the link bandwidths.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench links``."""
 
     ranks: int = 4
     sizes: tuple[int, ...] = (4 * MIB,)
@@ -144,10 +134,6 @@ def format_results(
         Times of each traffic pattern in seconds, by model size in bytes.
     hosts : sequence of str
         Host name of each rank.
-    spec : LinksSpec
-        Link settings from the machine file.
-    options : LinkOptions
-        The benchmark's options.
     """
     rows: list[OutputRow] = []
     figures: list[str] = []

@@ -130,8 +130,6 @@ class LoopOptions(BenchmarkOptions):
         Keys of `loop_gpus.VARIANTS`, and the rows of a batch, in the case ``gpu``.
     profile, predict : str, callable or None
         The network and the function with which that case predicts its step times.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
     """
 
     ranks: int = 0

@@ -23,8 +23,6 @@ class BenchmarkOptions:
 
     Attributes
     ----------
-    ranks : int
-        Number of ranks.
     iterations, warm_up : int
         Numbers of timed and warm-up iterations of each variant.
     percentiles : tuple of float

@@ -81,8 +81,6 @@ def write_json(
     ----------
     path : Path
         Output file. Its folder is created if necessary.
-    command_line : str
-        The command line, from `format_command`.
     device : dict
         Description of the hardware and the setup.
     rows : sequence of dict

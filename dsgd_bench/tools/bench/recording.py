@@ -60,19 +60,7 @@ Measure the overhead of tracing per step, and the accuracy of the step timers.""
 
 @dataclass(frozen=True)
 class RecordingOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench recording``.
-
-    Attributes
-    ----------
-    steps : int
-        Steps per rank in each run.
-    seconds : float
-        Emulated compute time per step.
-    folder : Path or None
-        Folder in which shards are written; None selects the temporary folder.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench recording``."""
 
     ranks: int = 1
     iterations: int = 10

@@ -63,8 +63,6 @@ def measure_copy_bandwidth(
 
     Parameters
     ----------
-    device : Device
-        Device that holds the vector.
     nbytes : int, optional
         Size of the vector; the default is taken from `COPY_BYTES`.
     threads : int
@@ -108,8 +106,6 @@ def measure_flop_rate(
 
     Parameters
     ----------
-    device : Device
-        Device that holds the matrices.
     dtype : str
         Element type, as a name that `device.xp` accepts.
     precision : str

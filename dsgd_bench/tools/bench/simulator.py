@@ -77,23 +77,7 @@ memory use."""
 
 @dataclass(frozen=True)
 class SimulatorOptions(BenchmarkOptions):
-    """Options of ``dsgd-bench bench simulator``.
-
-    Attributes
-    ----------
-    workers : tuple of int
-        Numbers of simulated ranks, each measured separately.
-    algorithm : str
-        Name of the simulated algorithm.
-    dimension : int
-        Number of float32 elements per model.
-    steps : int
-        Steps per worker.
-    digits : int
-        Number of ranks in an additional run of softmax regression on the digits data.
-    ranks, iterations, warm_up, percentiles, full, argv
-        See `BenchmarkOptions`.
-    """
+    """Options of ``dsgd-bench bench simulator``."""
 
     workers: tuple[int, ...] = (64, 1024, 10_000)
     algorithm: str = adpsgd.name

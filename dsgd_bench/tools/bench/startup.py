@@ -155,8 +155,6 @@ class _TrialTimer:
 
     Parameters
     ----------
-    size : int
-        Number of ranks.
     folder : Path
         Folder for the file in which trials record the end time of each phase.
     """

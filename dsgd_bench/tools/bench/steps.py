@@ -89,8 +89,6 @@ class StepTimings:
 
     Attributes
     ----------
-    algorithm : str
-        Name of the algorithm.
     framework, raw : list of float
         Times of the framework and of the raw-MPI baseline, from equally many
         interleaved runs.

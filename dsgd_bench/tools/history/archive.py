@@ -237,8 +237,6 @@ def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
 
     Parameters
     ----------
-    path : Path
-        The archive file.
     selectors : sequence of str
         Selectors, each a date prefix, a commit prefix or a host name.
 

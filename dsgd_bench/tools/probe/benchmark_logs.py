@@ -82,8 +82,6 @@ class BenchmarkRun:
     ----------
     place : str
         File and line at which the run starts.
-    program : str
-        Name of the benchmark.
     points : list of (int, float)
         Message size in bytes, and seconds per operation.
     ranks, nodes : int

@@ -138,8 +138,6 @@ def collect_samples(
     ----------
     sample_once : callable
         Runs the operation once and returns its `Sample`.
-    options : ProbeOptions
-        Supplies the iteration and warm-up counts.
     common_count : callable, optional
         Maps this rank's sample count to the count that all participating ranks use.
     """

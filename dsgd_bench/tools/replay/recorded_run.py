@@ -72,7 +72,6 @@ class RecordedRun:
 
     Attributes
     ----------
-    trace : Trace
     workers : int
         Number of ranks, or groups of ranks, that compute gradients.
     epoch_seconds : float

@@ -34,7 +34,6 @@ class CauseCost:
 
     Attributes
     ----------
-    name : str
     seconds : float
         Seconds per epoch that are saved if only this cause is removed.
     """
@@ -49,10 +48,6 @@ class ReplayResults:
 
     Attributes
     ----------
-    recorded : RecordedRun
-        The original run.
-    network : NetworkSpec
-        The network on which it was replayed.
     replayed : float
         Time of the unchanged replay.
     scenarios : dict of str to float
@@ -88,8 +83,6 @@ def analyze_run(
 
     Parameters
     ----------
-    path : Path
-        Trace of the run.
     network : NetworkSpec, optional
         Network to replay on; by default one is fitted to the trace.
     without_slow : tuple of int

@@ -36,8 +36,6 @@ class TunedResult:
 
     Attributes
     ----------
-    trial : Trial
-        The trial with the chosen settings.
     runs : tuple of FinalRun
         One run per fresh seed, up to the first that diverged.
     search_loss : float

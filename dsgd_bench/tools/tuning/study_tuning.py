@@ -56,12 +56,8 @@ class TuningSetup:
         The results folder; the logs of the searches are kept below it.
     profile : str, optional
         Network preset or machine profile for a study without a network.
-    machine : Machine
-        Defines how ranks are launched if the search runs on MPI.
     jobs : int
         Number of searches that are simulated in parallel.
-    silent : bool
-        Whether to suppress the progress display.
     announce : callable
         Receives notes on the choices made, such as the backend and the target.
     admit : callable

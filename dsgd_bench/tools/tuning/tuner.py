@@ -46,8 +46,6 @@ class SearchOutcome:
 
     Attributes
     ----------
-    task : SearchTask
-        The algorithm and the condition.
     trial : Trial
         The task's trial with the chosen settings; unchanged if the search failed.
     record : SearchRecord or None
@@ -119,8 +117,6 @@ class Tuner:
     ----------
     options : TuneSpec
         The budget and the seeds of the search.
-    backend : SimulatorBackend or MpiBackend
-        Executes the runs.
     folder : Path
         Holds the logs of the searches.
     study_seeds : sequence of int

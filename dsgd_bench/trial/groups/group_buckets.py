@@ -62,10 +62,6 @@ class GroupBuckets(GradientBuckets):
 
     Parameters
     ----------
-    transport : GroupTransport
-        The group.
-    g : Array
-        This rank's gradient.
     length : int
         Number of elements at which a bucket is full.
     ready : callable, optional

@@ -13,15 +13,7 @@ from dsgd_bench.trial import gradient_time
 
 
 class SlowestMember:
-    """The `GradientTimes` and the slowdown schedule of one worker's group.
-
-    Parameters
-    ----------
-    trial : Trial
-        The trial being run.
-    worker : int
-        Index of the group.
-    """
+    """The `GradientTimes` and the slowdown schedule of one worker's group."""
 
     def __init__(self, trial: Trial, worker: int) -> None:
         size, seed = trial.ranks_per_worker, trial.seed

@@ -30,18 +30,12 @@ class FlatOptimizer:
     ----------
     parameters : sequence of torch.nn.Parameter
         The trainable parameters, in their order in the flat model.
-    optimizers : sequence of torch.optim.Optimizer
-        Optimizers of these parameters.
-    device : Device
-        Device that stores the flat vectors.
     shards : sequence of torch.Tensor, optional
         The parameters' local shards, if the flat model holds only these. `update` does
         not support them.
 
     Attributes
     ----------
-    optimizers : list of torch.optim.Optimizer
-        As above.
     lr_factor : float
         Multiplier of all learning rates, which the optimizers' groups do not show.
 

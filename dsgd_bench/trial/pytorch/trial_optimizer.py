@@ -25,8 +25,6 @@ class TorchOptimizer(UntimedOptimizer):
 
     Parameters
     ----------
-    settings : OptimizerSpec
-        The optimizer, its options and the schedule.
     problem : Problem
         Provides the shapes and names of the parameters.
     lr_scale : float

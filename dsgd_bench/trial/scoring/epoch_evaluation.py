@@ -49,12 +49,8 @@ class EpochEvaluation:
     ----------
     trial : Trial
         A trial with ``measure.evaluate_every``.
-    problem : Problem
-        Its problem.
     fabric : Fabric
         Used for one all-reduce per evaluation.
-    score : callable
-        Evaluates a model.
     folder : Path
         The trial's folder, in which rank 0 records the latest results.
     saver : ModelSaver, optional

@@ -190,8 +190,6 @@ def evaluate(
 
     Parameters
     ----------
-    problem : Problem
-        The trial's problem.
     fabric : Fabric
         Used for one all-reduce per evaluated point, unless the replicas are identical.
     snapshots : Snapshots or None
@@ -199,8 +197,6 @@ def evaluate(
         only the final model is evaluated.
     final : TimedModel
         This rank's model after the run.
-    settings : EvaluationSettings
-        Evaluation settings, identical on all ranks.
     """
     models = [final]
     if snapshots is not None:

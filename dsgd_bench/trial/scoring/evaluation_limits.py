@@ -95,10 +95,6 @@ def choose_limits(
 
     Parameters
     ----------
-    measure : MeasureSpec
-        The study's settings.
-    problem : Problem
-        The trial's problem.
     training_samples : float
         Total number of samples that all workers process during training.
     """

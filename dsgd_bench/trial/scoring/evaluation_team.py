@@ -23,8 +23,6 @@ class RankTeam:
 
     Parameters
     ----------
-    rank, size : int
-        This rank's index, and the number of ranks.
     gather : callable
         All-gathers a value over the ranks.
     stop : callable, optional
@@ -62,15 +60,7 @@ class RankTeam:
 
 
 class StopCheck:
-    """A collective call that ends a long evaluation of snapshots if a stop is due.
-
-    Parameters
-    ----------
-    gather : callable
-        All-gathers a value over the ranks.
-    stop : callable, optional
-        Returns whether this rank requests a stop.
-    """
+    """A collective call that ends a long evaluation of snapshots if a stop is due."""
 
     def __init__(
         self, gather: Callable[[object], list[Any]], stop: Callable[[], bool] | None

@@ -83,10 +83,6 @@ class LiveEvaluation:
 
     Parameters
     ----------
-    trial : Trial
-        The simulated trial.
-    problem : Problem
-        Its problem.
     all_reduce_seconds : float
         Time needed to compute the average model; NaN if no all-reduce is needed.
     search_limit : float, optional

@@ -28,10 +28,6 @@ class ModelSaver:
 
     Parameters
     ----------
-    problem : Problem
-        The trial's problem.
-    folder : Path
-        The trial's folder.
     lasting : bool
         Whether candidates are kept with the checkpoints, because a resumed run will not
         evaluate their models again.

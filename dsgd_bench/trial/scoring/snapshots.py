@@ -131,10 +131,6 @@ class Snapshots:
 
         Parameters
         ----------
-        x : array of shape (dim,)
-            The model.
-        steps : int
-            Steps that this rank has taken.
         time : float
             Seconds since its clock started.
         loss : float

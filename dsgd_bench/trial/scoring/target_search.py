@@ -141,8 +141,6 @@ class TargetSearch:
 
     Parameters
     ----------
-    evaluator : Evaluator
-        Evaluates the points, and keeps the results.
     cheap : bool
         Whether blocks may be scanned point by point.
     all_reduce_seconds : float

@@ -101,8 +101,6 @@ class Work:
 
     Attributes
     ----------
-    samples : GradientSamples
-        The workers' gradient times.
     overheads : array of shape (workers,)
         Time that the transfers within a worker add to each gradient.
     nic_seconds : float

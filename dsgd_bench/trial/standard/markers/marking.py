@@ -41,8 +41,6 @@ class Marking:
         The trial, for which `coverage.explain_exclusion` finds nothing.
     steps : int
         The steps of each worker that need markers; equal on all ranks.
-    worker : TrialWorker
-        This rank's worker.
     x : array of shape (dim,)
         The initial model, whose markers are set to zero.
     """
