@@ -78,13 +78,7 @@ def current_path() -> str:
 
 
 def select_path(path: str) -> None:
-    """Use the kernel path `path` in all threads of this process.
-
-    Raises
-    ------
-    ConfigError
-        If `path` is not one of `available_paths`.
-    """
+    """Use the kernel path `path` in all threads of this process."""
     global _path  # noqa: PLW0603 (mirrors the state of the extension)
     if path not in available_paths():
         missing = " (the C extension is not installed)" if load_error() else ""

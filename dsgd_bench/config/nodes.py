@@ -47,11 +47,6 @@ class NodeLayout:
 
     def place(self, study_table: Table, network: NetworkSpec | None) -> tuple[int, ...]:
         """Return the ranks on each node of a trial; empty if it only has a rank count.
-
-        Raises
-        ------
-        ConfigError
-            If the number of nodes is invalid, or they have too many ranks.
         """
         allocation = self.allocation if network is None else ()
         if "nodes" in study_table:
@@ -113,13 +108,7 @@ def worker_ranks(tables: Table) -> int:
 
 
 def check_size_keys(study_table: Table) -> None:
-    """Check that the size of a study is given either in ranks or in nodes.
-
-    Raises
-    ------
-    ConfigError
-        If the table has neither key or both, or its ranks are a word other than `ALL`.
-    """
+    """Check that the size of a study is given either in ranks or in nodes."""
     ranks = study_table.get("ranks")
     if ranks is None and "nodes" not in study_table:
         raise ConfigError(

@@ -80,13 +80,7 @@ def read_at_most(stream: IO[bytes], size: int) -> bytes:
 
 
 def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
-    """Return the content of a regular file, without blocking on a FIFO or device.
-
-    Raises
-    ------
-    OSError
-        If the file is unreadable, is not a regular file, or is larger than `limit`.
-    """
+    """Return the content of a regular file, without blocking on a FIFO or device."""
     with _open_regular_file(path) as file:
         is_large = os.fstat(file.fileno()).st_size > limit
         content = b"" if is_large else read_at_most(file, limit + 1)
@@ -96,49 +90,25 @@ def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
 
 
 def read_text(path: Path, *, limit: int = MAX_READ_BYTES) -> str:
-    """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD.
-
-    Raises
-    ------
-    OSError
-        See `read_bytes`.
-    """
+    """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD."""
     return read_bytes(path, limit=limit).decode("utf-8", errors="replace")
 
 
 def size(path: Path) -> int:
-    """Return the size of a regular file in bytes.
-
-    Raises
-    ------
-    OSError
-        If the file is missing or is not a regular file.
-    """
+    """Return the size of a regular file in bytes."""
     status = path.stat()
     _require_regular_file(path, status.st_mode)
     return status.st_size
 
 
 def read_head(path: Path, *, nbytes: int = HEAD_BYTES) -> str:
-    """Return the first `nbytes` bytes of a regular file of any size, as text.
-
-    Raises
-    ------
-    OSError
-        If the file is unreadable or is not a regular file.
-    """
+    """Return the first `nbytes` bytes of a regular file of any size, as text."""
     with _open_regular_file(path) as file:
         return file.read(nbytes).decode("utf-8", errors="replace")
 
 
 def read_tail(path: Path, *, nbytes: int = TAIL_BYTES) -> str:
-    """Return the last `nbytes` bytes of a regular file of any size, as text.
-
-    Raises
-    ------
-    OSError
-        If the file is unreadable or is not a regular file.
-    """
+    """Return the last `nbytes` bytes of a regular file of any size, as text."""
     with _open_regular_file(path) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - nbytes))
         return file.read(nbytes).decode("utf-8", errors="replace")
@@ -155,25 +125,13 @@ def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def write_bytes(path: Path, content: bytes) -> None:
-    """Write a file atomically.
-
-    Raises
-    ------
-    OSError
-        See `atomic_replace`.
-    """
+    """Write a file atomically."""
     with atomic_replace(path) as scratch:
         scratch.write_bytes(content)
 
 
 def write_text(path: Path, text: str) -> None:
-    """Write text to a file atomically, as UTF-8.
-
-    Raises
-    ------
-    OSError
-        See `atomic_replace`.
-    """
+    """Write text to a file atomically, as UTF-8."""
     write_bytes(path, text.encode("utf-8", errors="replace"))
 
 
@@ -269,13 +227,7 @@ def _resolve_destination(path: Path) -> Path:
 
 
 def reject_special_file(path: Path) -> None:
-    """Reject a destination that is a directory, FIFO, device or socket.
-
-    Raises
-    ------
-    OSError
-        If the path exists and is neither a regular file nor a link to one.
-    """
+    """Reject a destination that is a directory, FIFO, device or socket."""
     with suppress(FileNotFoundError):
         _require_regular_file(path, path.stat().st_mode)
 

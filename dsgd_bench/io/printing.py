@@ -57,13 +57,7 @@ def print_line(text: str = "") -> None:
 
 
 def print_lines(texts: Iterable[str]) -> None:
-    """Print lines on standard output and flush it.
-
-    Raises
-    ------
-    BrokenPipeError
-        See `print_line`.
-    """
+    """Print lines on standard output and flush it."""
     for text in texts:
         print_line(text)
     with _defer_write_errors():

@@ -53,24 +53,12 @@ def read(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
 
 
 def read_data(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
-    """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz.
-
-    Raises
-    ------
-    ConfigError
-        As `read`; `limit` also applies after decompression.
-    """
+    """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz."""
     return decode(read_decompressed(path, limit))
 
 
 def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
-    """Return the text of a table or log, which may be several files in one.
-
-    Raises
-    ------
-    ConfigError
-        As `read_data`.
-    """
+    """Return the text of a table or log, which may be several files in one."""
     return read_data(path, limit=limit).replace("\ufeff", "")  # each may have a BOM
 
 
@@ -105,13 +93,7 @@ def exists(path: Path) -> bool:
 
 
 def decode(content: bytes) -> str:
-    """Decode UTF-8 content, dropping a leading byte order mark.
-
-    Raises
-    ------
-    ConfigError
-        If the content is binary, is in another encoding, or contains NUL.
-    """
+    """Decode UTF-8 content, dropping a leading byte order mark."""
     try:
         text = content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -139,14 +121,7 @@ def is_utf_8(text: str) -> bool:
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Parse TOML text into a table.
-
-    Raises
-    ------
-    ConfigError
-        If the text is not UTF-8 or not valid TOML, has an integer with too many digits,
-        or is nested too deeply.
-    """
+    """Parse TOML text into a table."""
     import tomllib  # ranks read no TOML
 
     if not is_utf_8(text):
@@ -196,13 +171,7 @@ def _toml_hint(text: str, error: Exception) -> str:
 
 
 def check_nesting(table: dict[str, Any]) -> dict[str, Any]:
-    """Return a table unchanged after checking its nesting depth and key lengths.
-
-    Raises
-    ------
-    ConfigError
-        If the depth exceeds `MAX_DEPTH`, or a key is longer than `MAX_KEY_LENGTH`.
-    """
+    """Return a table unchanged after checking its nesting depth and key lengths."""
     for names, depth in _walk(table):
         if depth > MAX_DEPTH:
             raise _nesting_error(f" in {'.'.join(names[:3])}")

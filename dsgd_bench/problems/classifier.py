@@ -80,11 +80,6 @@ class ClassifierSettings:
         ``"float32"`` or ``"float64"``.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph.
-
-    Raises
-    ------
-    ConfigError
-        If `regularization` is negative or NaN.
     """
 
     regularization: float
@@ -98,13 +93,7 @@ class ClassifierSettings:
 
 
 class Classifier(ProblemExtras):
-    """A neural network trained on labeled data; see `Problem` for the methods.
-
-    Raises
-    ------
-    ConfigError
-        If a setting is invalid.
-    """
+    """A neural network trained on labeled data; see `Problem` for the methods."""
 
     chunk = EVALUATION_SAMPLES
 

@@ -59,11 +59,6 @@ class ConvClassifier(Classifier):
         the unmodified images.
     normalization : bool
         Whether each channel is standardized.
-
-    Raises
-    ------
-    ConfigError
-        If a setting is invalid, or the data are missing or corrupt.
     """
 
     chunk = EVALUATION_IMAGES

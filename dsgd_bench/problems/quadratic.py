@@ -55,11 +55,6 @@ class Quadratic:
         ``"float32"`` or ``"float64"``.
     device : Device
         Compute device.
-
-    Raises
-    ------
-    ConfigError
-        If a setting is invalid.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

@@ -150,13 +150,7 @@ def read_settings(
     ranks: int,
     ranks_per_worker: int = 1,
 ) -> LoopSettings:
-    """Validate an algorithm and its `settings`, which override those of `study`.
-
-    Raises
-    ------
-    ConfigError
-        With the message that a study file with these settings would cause.
-    """
+    """Validate an algorithm and its `settings`, which override those of `study`."""
     table, tuned = {"kind": _name_of(algorithm or DEFAULT_ALGORITHM)}, None
     if study is not None:
         source = _trial_in(

@@ -28,13 +28,7 @@ GRADIENT_TIME_VARIATION = 0.5
 
 
 def resolve_algorithm(name: str) -> str:
-    """Resolve a user-supplied algorithm name to the name that trials use.
-
-    Raises
-    ------
-    ConfigError
-        If the algorithm does not exist or cannot be imported.
-    """
+    """Resolve a user-supplied algorithm name to the name that trials use."""
     kind = pinning.resolve_name(ALGORITHMS, name)
     if kind not in ALGORITHMS:
         raise ConfigError(

@@ -312,13 +312,7 @@ def make_budget(
 
 
 def record_models(steps: Steps, models: list[Array], like: Array) -> Steps:
-    """Forward the models that `steps` yields, appending a copy of each to `models`.
-
-    Raises
-    ------
-    ContractError
-        If `steps` is not a generator, or yields a value without the shape of `like`.
-    """
+    """Forward the models that `steps` yields, appending a copy of each to `models`."""
     if not isinstance(steps, Generator):
         raise ContractError(
             f"returns {_describe(steps)}, not a generator: write `yield x`"

@@ -36,11 +36,6 @@ class FinalModel:
 
         If the algorithm never wrote to `x`, the model is also copied there, because a
         checkpoint resumes from `x`.
-
-        Raises
-        ------
-        AlgorithmError
-            If `yielded` does not have the shape of a model.
         """
         x = self._x
         if yielded is x:

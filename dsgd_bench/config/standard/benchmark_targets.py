@@ -77,13 +77,7 @@ def _for_enclosing_job(study: Study) -> Study:
 
 
 def with_simulated_gradients(study: Study) -> Study:
-    """Return a benchmark with gradient times that the simulator can use.
-
-    Raises
-    ------
-    ConfigError
-        If the size has no published gradient time, and the study gives none.
-    """
+    """Return a benchmark with gradient times that the simulator can use."""
     if BENCHMARK not in study.tables:
         return study
     size = study.tables[BENCHMARK]["size"]

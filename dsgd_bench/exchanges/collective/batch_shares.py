@@ -65,11 +65,6 @@ def divide_batch(
         The part of a rank's time that does not shrink with its batch, in samples.
     least : int
         The smallest share, as far as `total` and the limits allow it.
-
-    Raises
-    ------
-    ConfigError
-        If a speed is not positive, or the limits cannot hold `total` samples.
     """
     speed = np.asarray(speeds, np.float64)
     if not (np.isfinite(speed) & (speed > 0)).all():

@@ -98,13 +98,7 @@ def choose_transport(
     requested: HostTransportSetting,
     model_bytes: int,
 ) -> HostTransport:
-    """Test shared memory on each `node` and choose the transport; collective.
-
-    Raises
-    ------
-    ConfigError
-        If ``"shared"`` is requested but shared memory is unavailable.
-    """
+    """Test shared memory on each `node` and choose the transport; collective."""
     if requested == "mpi":
         return HostTransport("mpi", "requested")
     if max(fabric.gather(node.size)) == 1:

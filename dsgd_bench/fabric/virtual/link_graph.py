@@ -181,13 +181,7 @@ class LinkGraph:
 
 
 def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
-    """Parse a line of the form "from,to,rate".
-
-    Raises
-    ------
-    ConfigError
-        If the line is malformed.
-    """
+    """Parse a line of the form "from,to,rate"."""
     with suppress(ValueError):
         cells = line.replace(" ", "").split(",")
         first, second, rate = [*cells, ""] if len(cells) == 2 else cells
@@ -205,13 +199,7 @@ def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
 
 
 def _parse_endpoint(text: str) -> Endpoint:
-    """Parse one end of a link.
-
-    Raises
-    ------
-    ValueError
-        If the node range is malformed, empty or beyond the maximum number of ranks.
-    """
+    """Parse one end of a link."""
     if text[:1].isalpha():
         return user_table.parse_label(text)
     first, dash, last = text.partition("-")

@@ -125,13 +125,7 @@ def parse_feature(table: Table, column: Column, settings: FileSettings) -> Colum
 
 
 def parse_label(table: Table, settings: FileSettings) -> Column:
-    """Return the labels as sorted classes, or as numbers for regression.
-
-    Raises
-    ------
-    ConfigError
-        If a cell is missing or invalid, or the number of classes is unusable.
-    """
+    """Return the labels as sorted classes, or as numbers for regression."""
     column, task = table.label, settings.task
     fix = "set problem.label to the column with the classes"
     if column.name in list_categorical(table, settings):

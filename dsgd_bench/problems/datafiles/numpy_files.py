@@ -85,13 +85,7 @@ def _read_numeric_columns(stream: BinaryIO) -> list[NDArray[Any]]:
 
 
 def read_npz(stream: BinaryIO, settings: FileSettings) -> Table:
-    """Read the inputs and labels of an archive, or its only array as a table.
-
-    Raises
-    ------
-    ConfigError
-        If the file is damaged or too large, or the arrays are missing or do not match.
-    """
+    """Read the inputs and labels of an archive, or its only array as a table."""
     with _reading():
         archive = np.load(stream, allow_pickle=False)
         members = archive.zip.infolist()

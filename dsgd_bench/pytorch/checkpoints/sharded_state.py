@@ -19,13 +19,7 @@ def wrap_state(state: dict[str, Any], rank: int) -> dict[str, Any]:
 
 
 def unwrap_state(saved: Any, owner: Mapping[str, Any]) -> Any:
-    """Return the state in the result of `wrap_state`.
-
-    Raises
-    ------
-    ConfigError
-        If `saved` is not from the same rank of equally sharded workers.
-    """
+    """Return the state in the result of `wrap_state`."""
     try:
         (state,) = saved["param_groups"][0][f"rank{owner['rank']}"]
         size = state["size"]

@@ -90,13 +90,7 @@ class LatexFreeRenderer(RendererPgf):
 
 
 def save(figure: "Figure", path: Path) -> None:
-    """Write a figure as PGF.
-
-    Raises
-    ------
-    OSError
-        If the file cannot be written.
-    """
+    """Write a figure as PGF."""
     renderer = LatexFreeRenderer(figure, path)
     figure.draw(renderer)
     size = figure.get_size_inches()

@@ -105,13 +105,7 @@ class StepTimings:
 
 
 def benchmark_steps(fabric: "MpiFabric", options: StepOptions) -> None:
-    """Compare steps with raw MPI on a small problem; rank 0 prints. Collective.
-
-    Raises
-    ------
-    ConfigError
-        If there are not exactly two ranks.
-    """
+    """Compare steps with raw MPI on a small problem; rank 0 prints. Collective."""
     from dsgd_bench.fabric.mpi.raw_averaging import RawAllReduce, RawPairAverage
     from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 

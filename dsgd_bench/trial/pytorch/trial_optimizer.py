@@ -123,13 +123,7 @@ class TorchOptimizer(UntimedOptimizer):
 
 
 def dry_run(settings: OptimizerSpec, problem: Problem, *, steps: bool = True) -> None:
-    """Build a trial's optimizers and schedulers, and take one step if `steps`.
-
-    Raises
-    ------
-    ConfigError
-        If that fails.
-    """
+    """Build a trial's optimizers and schedulers, and take one step if `steps`."""
     optimizer, x = TorchOptimizer(settings, problem), problem.initial()
     if not steps:
         return

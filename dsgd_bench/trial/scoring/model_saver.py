@@ -50,11 +50,6 @@ class ModelSaver:
         """Write a model, unless one from an earlier evaluation point is written.
 
         Every rank must call this; `x` is None on all ranks but the one that writes.
-
-        Raises
-        ------
-        TraceError
-            If the file cannot be written.
         """
         if point >= self._earliest.get(candidate, point + 1):
             return
@@ -70,11 +65,6 @@ class ModelSaver:
 
     def publish(self) -> None:
         """Give the files their final names; call this once, after the trace is written.
-
-        Raises
-        ------
-        TraceError
-            If a file cannot be renamed.
         """
         result = open_trace(self._folder.trace).time_to_target
         rule = result.rule if result else None

@@ -80,13 +80,7 @@ def study_settings(
 
 
 def write_timing_study(cluster: Cluster, prediction: Prediction, folder: Path) -> Path:
-    """Write the study that measures a plan's step time on MPI.
-
-    Raises
-    ------
-    TraceError
-        If the file cannot be written.
-    """
+    """Write the study that measures a plan's step time on MPI."""
     plan, ranks = prediction.plan, prediction.plan.layout.ranks
     nbytes = _float32_bytes(cluster, plan.method)
     header = HEADER.format(

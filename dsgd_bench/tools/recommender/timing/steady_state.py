@@ -117,13 +117,7 @@ class Work:
 
 
 def measure(trial: Trial, work: Work) -> SteadyState:
-    """Return the steady state of a trial's algorithm on its network.
-
-    Raises
-    ------
-    ConfigError
-        If the algorithm cannot run.
-    """
+    """Return the steady state of a trial's algorithm on its network."""
     network = cast(NetworkSpec, trial.network)
     trial = structs.replace(
         trial,
