@@ -42,7 +42,6 @@ class StoredAlgorithm(Algorithm):
     complete: bool = True
 
     def servers(self, settings: Mapping[str, Any], ranks: int) -> int:
-        """Return the stored number of servers."""
         del settings
         return min(self.server_count, ranks - 1)
 

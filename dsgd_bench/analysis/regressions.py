@@ -119,5 +119,4 @@ def _control_missed(change: TimeChange) -> bool:
 
 
 def _has_time_to_target(before: RunGroup, after: RunGroup) -> bool:
-    """Return whether any of the runs has a time to target."""
     return any(map(seconds_to_target, (*before.runs, *after.runs)))

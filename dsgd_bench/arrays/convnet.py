@@ -58,7 +58,6 @@ TYPED_KERNELS = (
 """Kernel templates that are instantiated for each of `C_TYPES`."""
 
 COMPILER_OPTIONS = ("-std=c++17",)
-"""Compiler options."""
 
 
 def name_expressions() -> Iterator[str]:

@@ -198,7 +198,6 @@ class Gpu(Device):
             )
 
     def use(self) -> None:
-        """Make this GPU the calling thread's current device."""
         cupy.cuda.Device(self.number).use()
 
     def use_nonblocking_stream(self) -> None:
@@ -213,7 +212,6 @@ class Gpu(Device):
             self._thread.stream.use()
 
     def put(self, values: ArrayLike) -> NDArray[Any]:
-        """Return a copy of host `values` on this GPU."""
         host = np.asarray(values)
         if host.nbytes <= MAX_STAGED_BYTES or not host.flags.c_contiguous:
             return cupy.array(host)  # type: ignore[no-any-return]
@@ -222,11 +220,9 @@ class Gpu(Device):
         return out
 
     def finish(self) -> None:
-        """Wait for all work that this thread has queued on the GPU."""
         finish()
 
     def record_work(self) -> Callable[[], None]:
-        """Return a function that lets its caller's stream follow this thread's."""
         return record_work()
 
     def describe(self) -> dict[str, Any]:

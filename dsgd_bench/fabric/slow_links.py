@@ -89,13 +89,11 @@ class SlowLinkFabric(WrappedFabric):
         self._ring_busy_until = -np.inf  # when the pending collectives finish sending
 
     def average(self, x: Array) -> None:
-        """Average `x` over all ranks in place, with a blocking all-reduce."""
         self._fabric.average(x)
         done = self._fabric.now()
         self._extend_collective(done, done + self._ring_seconds(x.nbytes))
 
     def averaging(self, x: Array) -> AbstractContextManager[None]:
-        """Average `x` during a ``with`` block, which must not touch `x`."""
         return self._averaging(x, x.nbytes)
 
     def sixteen_bit_averaging(
@@ -128,12 +126,10 @@ class SlowLinkFabric(WrappedFabric):
         self._extend_collective(self._fabric.now(), completes_at)
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send block k of `values` to rank k and receive its block in `out`."""
         self._fabric.all_to_all(values, out)
         self._delay_by_half_ring(values.nbytes)
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Gather every rank's block of `values` on all ranks, in place."""
         self._fabric.all_gather(values)
         self._delay_by_half_ring(values.nbytes)
 
@@ -153,16 +149,13 @@ class SlowLinkFabric(WrappedFabric):
             self._fabric.ledger.met(since, self._fabric.now())
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on each rank; collective."""
         window = self._fabric.vectors(length, like)
         return SlowVectorWindow(self._ports, window, PortQueues(self._fabric))
 
     def words(self, count: int) -> WordWindow:
-        """Create a window with `count` control words per rank; collective."""
         return SlowWordWindow(self._ports, self._fabric.words(count))
 
     def messages(self) -> Messages:
-        """Open a channel for two-sided messages; collective."""
         return SlowMessages(self._ports, self._fabric)
 
 

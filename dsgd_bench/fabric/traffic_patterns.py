@@ -88,4 +88,3 @@ TRAFFIC_PATTERNS = {
     ),
     "server": TrafficPattern("all ranks send to the last rank", _server_matrix),
 }
-"""The communication patterns by name."""

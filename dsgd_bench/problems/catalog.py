@@ -364,4 +364,3 @@ _ALL = (
 )
 
 DATA_SETS: dict[str, DataSet] = {data_set.name: data_set for data_set in _ALL}
-"""Downloadable data sets by name."""

@@ -92,19 +92,16 @@ class ConvClassifier(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
-        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         with shared_pool().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Compute each model's training loss and held-out accuracy; see `Problem`."""
         with shared_pool().single_threaded_blas():
             return super().evaluate(models, sample)
 
     def evaluate_shared(
         self, x: Array, sample: int, team: Team, validation_sample: int = 0
     ) -> Evaluation:
-        """Evaluate a model together with other ranks; see `SharedEvaluation`."""
         with shared_pool().single_threaded_blas():
             return super().evaluate_shared(x, sample, team, validation_sample)
 

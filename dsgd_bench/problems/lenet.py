@@ -35,7 +35,6 @@ CONV_CHANNELS = (6, 16)
 """Output channels of the two convolutions."""
 
 HIDDEN_WIDTHS = (120, 84)
-"""Widths of the hidden layers."""
 
 KERNEL_SIZE = 5
 """Height and width of the convolution kernels."""
@@ -83,7 +82,6 @@ class LeNet(ConvClassifier):
         super().__init__(data, folder, size, augmentation, setup)
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
-        """Build the network for one batch size."""
         inputs = builder.maps(MapShape(*self._shape, pad=KERNEL_SIZE // 2))
         conv1 = PooledConvolution(
             builder, inputs, CONV_CHANNELS[0], size=KERNEL_SIZE, kind=self._pooling

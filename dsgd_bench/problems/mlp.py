@@ -75,7 +75,6 @@ class Perceptron(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
-        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         if ready is None or self._slices == 1:
             return super().gradient(x, indices, out, ready)
         loss = super().gradient(x, indices, out)
@@ -85,7 +84,6 @@ class Perceptron(Classifier):
         return loss
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
-        """Build the network for one batch size."""
         values = [builder.rows(width) for width in self._widths]
         last = len(values) - 1
         grads = {k: builder.rows(self._widths[k]) for k in range(1, last)}
@@ -119,7 +117,6 @@ class Perceptron(Classifier):
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
-        """Compute `gradient` for each row of `models`; see `base.Stackable`."""
         if self._batch_norm:
             return np.array(list(map(self.gradient, models, batches, out)))
         return self._stack_gradients(models, batches, out)

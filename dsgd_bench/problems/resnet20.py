@@ -42,7 +42,6 @@ STAGE_CHANNELS = (16, 32, 64)
 """Number of channels in each of the three stages."""
 
 BLOCKS_PER_STAGE = 3
-"""Residual blocks per stage."""
 
 
 class ResNet20(ConvClassifier):
@@ -93,7 +92,6 @@ class ResNet20(ConvClassifier):
         )
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
-        """Build the network for one batch size."""
         inputs = builder.maps(MapShape(*self._shape))
         first = MapShape(self.stage_channels[0], *self._shape[1:])
         stage = _StageBuilder(builder, first)

@@ -115,7 +115,6 @@ class Transformer(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
-        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         batch = self._inputs, self._labels, np.ascontiguousarray(indices, np.int64)
         loss = host_kernels.transformer_gradient(x, out, *(batch + self._kernel_setup))
         if loss is None:
@@ -128,7 +127,6 @@ class Transformer(Classifier):
 
     @np.errstate(over="ignore", invalid="ignore")
     def evaluate(self, models: Sequence[Array], sample: int = 0) -> list[Evaluation]:
-        """Compute each model's training loss and held-out accuracy; see `Problem`."""
         data, kernel = self._data, host_kernels.transformer_losses
         setup = self._kernel_setup
         subsample = draw_subsample(self.samples, sample, self.sample_seed)
@@ -150,7 +148,6 @@ class Transformer(Classifier):
         return summarize_losses(losses, self.samples, penalties, accuracies, validation)
 
     def build(self, builder: NetworkBuilder) -> SequentialNetwork:
-        """Build the network for one batch size."""
         return _TransformerBuilder(
             builder, self._length, self._width, self._heads
         ).network(self._depth, self._vocabulary_size)

@@ -44,7 +44,6 @@ class LoopReport(StudyReport):
 
     @classmethod
     def of(cls, collected: CollectedTrials) -> "LoopReport":
-        """Analyze the runs collected from one folder."""
         configs = tuple(compare_configs(group_runs(collected.rows)))
         return cls(
             collected.name,
@@ -61,7 +60,6 @@ class LoopReport(StudyReport):
 
     @property
     def is_user_loop(self) -> bool:
-        """Whether the runs are from a user's training loop instead of a study."""
         return True
 
     @cached_property
@@ -88,7 +86,6 @@ class LoopReport(StudyReport):
 
     @property
     def notes(self) -> list[str]:
-        """Notes on how to read the results table."""
         return [THROUGHPUT_NOTE, *self.transport_notes]
 
 

@@ -140,7 +140,6 @@ class NoSlowdown(SlowdownKind):
     longest = 1.0
 
     def factor(self, u: float) -> float:
-        """Return 1."""
         del u
         return 1.0
 
@@ -157,7 +156,6 @@ class Constant(SlowdownKind):
         return self.spec.factor
 
     def factor(self, u: float) -> float:
-        """Return the factor."""
         del u
         return self.spec.factor
 

@@ -65,12 +65,10 @@ class RecordedSlowdown(SlowdownKind):
 
     @property
     def slows(self) -> bool:
-        """Whether any gradient is slowed."""
         return self.longest > 1.0
 
     @property
     def longest(self) -> float:
-        """The largest factor that a step can have."""
         return self._recording.longest
 
     @property
@@ -115,7 +113,6 @@ class RecordedSlowdown(SlowdownKind):
         return self.longest
 
     def at(self, u: float, rank: int, seconds: float) -> float:
-        """Return the factor of `rank` at time `seconds`."""
         del u
         times = self._times.get(rank, [])
         return self._factors[rank][bisect_right(times, seconds)] if times else 1.0

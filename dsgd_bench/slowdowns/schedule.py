@@ -101,12 +101,10 @@ class AccumulatedSlowdown(Slowdown):
         return self.mean_factor(step, seconds or 0.0, 0.0)
 
     def mean_factor(self, step: int, start: float, work: float) -> float:
-        """Return the factor of a step that needs `work` seconds from `start` on."""
         shares, factors = self._split(step, start, work)
         return 1.0 + float(shares @ (factors - 1.0))  # exactly 1 if none is slowed
 
     def factor_before_last(self, step: int, start: float, work: float) -> float:
-        """Return the part of `mean_factor` that passes before the last micro-batch."""
         shares, factors = self._split(step, start, work)
         return float(shares[:-1] @ factors[:-1])
 

@@ -163,7 +163,6 @@ def _estimate_simulation(cost: plan.TrialCost, *, is_search: bool) -> float:
 
 
 def _count_steps(cost: plan.TrialCost, *, is_search: bool) -> float:
-    """Return the steps of all workers."""
     steps = cost.trial.ranks * (cost.max_steps or 0.0)
     if cost.trial.measure.stop_at_target and not is_search:
         return STOPPED_BUDGET * steps

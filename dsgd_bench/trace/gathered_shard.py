@@ -38,7 +38,6 @@ class GatheredShardWriter(MemoryShardWriter):
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Record the rows that the ledger receives inside the ``with`` block."""
         ended, earlier_rows = threading.Event(), self._ledger.rows
 
         def read_energy() -> None:

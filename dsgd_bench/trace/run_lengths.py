@@ -27,7 +27,6 @@ class Runs(NamedTuple):
     shape: tuple[int, ...]
 
     def decode(self) -> NDArray[Any]:
-        """Return the array."""
         if self.lengths.dtype.kind != "u" or self.lengths.sum() != prod(self.shape):
             raise ValueError(f"its runs do not fill an array of shape {self.shape}")
         return np.repeat(self.values, self.lengths.astype(np.intp)).reshape(self.shape)

@@ -101,7 +101,6 @@ def save_user_variables(secret_name: re.Pattern[str]) -> dict[str, str]:
 def _template_variables(
     submission: Submission, group: TrialGroup, folder: Path
 ) -> dict[str, Any]:
-    """Return all template variables."""
     spec = cast(SlurmSpec, group.batch)
     common = script.template_variables(submission, group, folder)
     log = "slurm-%A_%a.out" if group.jobs > 1 else "slurm-%j.out"

@@ -126,7 +126,6 @@ NUMERIC_COLUMNS = (
     "sent\nper step",
     "memory\nper rank",
 )
-"""Headings of the numeric columns."""
 
 RowKey = tuple[str, str, int, int, str]
 """Algorithm, slowdown, ranks, bytes of the model, and the other swept settings."""

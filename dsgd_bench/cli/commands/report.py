@@ -17,7 +17,6 @@ from dsgd_bench.cli.study_outcome import print_machine_readable
 from dsgd_bench.io import printing
 
 VECTOR_FORMATS = ("pdf", "pgf", "svg")
-"""Vector formats for figures."""
 
 DESCRIPTION = """\
 Print the report for existing results, and write its tables, figures and HTML

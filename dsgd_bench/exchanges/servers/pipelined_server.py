@@ -145,7 +145,6 @@ class PipelinedParameterServer(ParameterServer):
         return sum(map(len, self._chunks))
 
     def close(self) -> None:
-        """Notify the servers that this worker leaves and free channels; collective."""
         super().close()
         for channel in self._channels:
             channel.close()

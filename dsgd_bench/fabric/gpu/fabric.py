@@ -264,7 +264,6 @@ class GpuFabric(WrappedFabric):
             self._nccl.connect_all_pairs()
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
-        """Send block k of `values` to rank k and receive its block in `out`."""
         self.gpu.finish()
         if self._nccl and on_gpu(values):
             self._nccl.all_to_all(values, out)
@@ -280,7 +279,6 @@ class GpuFabric(WrappedFabric):
             arrays.copy(host_out, out)
 
     def all_gather(self, values: NDArray[Any]) -> None:
-        """Gather every rank's block of `values` on all ranks, in place."""
         self.gpu.finish()
         if self._nccl and on_gpu(values):
             self._nccl.all_gather(values)
@@ -325,7 +323,6 @@ class GpuFabric(WrappedFabric):
         self._fabric.ledger.training.transfer += self._fabric.now() - started
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on this rank; collective."""
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
         if self.transport.windows == "ipc":
@@ -334,12 +331,10 @@ class GpuFabric(WrappedFabric):
         return MappedWindow(self._fabric.vectors(length, on_host), self._staging_timer)
 
     def window_bus(self, like: NDArray[Any]) -> GpuBus | None:
-        """Return a bus if `like` is on the GPU but its windows are in host memory."""
         is_staged = on_gpu(like) and self.transport.windows == "staged"
         return GpuBus(self._staging_timer) if is_staged else None
 
     def messages(self) -> Messages:
-        """Open a channel for two-sided messages; collective."""
         if self._gpu_aware:
             return _GpuAwareMessages(self._fabric.messages(), self.gpu)
         return StagedMessages(self._mpi)

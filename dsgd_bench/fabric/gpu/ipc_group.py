@@ -39,7 +39,6 @@ class IpcGroupVectors:
         self._scratch = Scratch(self.gradient)
 
     def broadcast(self, x: Array) -> None:
-        """Copy the leader's `x` to the members' `model`."""
         if self._is_leader:
             self._window.put(x, LEADER, slice(None))
             cuda.finish()
@@ -50,7 +49,6 @@ class IpcGroupVectors:
             cuda.finish()
 
     def reduce(self, g: Array, part: slice) -> None:
-        """Replace the leader's ``g[part]`` by its mean over the group."""
         if not self._is_leader:
             cuda.finish()
             self._barrier.arrive()
@@ -62,7 +60,6 @@ class IpcGroupVectors:
             cuda.finish()  # the members may overwrite their gradients next
 
     def close(self) -> None:
-        """Free the vectors."""
         self._gradients.clear()
         self._barrier.close()
         self._window.free()

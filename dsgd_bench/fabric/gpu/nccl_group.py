@@ -30,11 +30,9 @@ class NcclGroupVectors:
         self.model, self.gradient = gpu.put(zeros), gpu.put(zeros)
 
     def broadcast(self, x: Array) -> None:
-        """Copy the leader's `x` to the members' `model`."""
         self._nccl.broadcast(x, LEADER)
 
     def reduce(self, g: Array, part: slice) -> None:
-        """Replace the leader's ``g[part]`` by its mean over the group."""
         if (values := g[part]).size:
             self._nccl.average_to(values, LEADER)
 

@@ -243,7 +243,6 @@ class SharedMemoryFabric(WrappedFabric):
         return dict(zip(self._ranks, self._vectors[id(x)].vectors, strict=True))
 
     def reclaim(self) -> None:
-        """Release the `zeros_like` vectors for reuse; collective."""
         self._spare += self._vectors.values()
         self._vectors.clear()
 
@@ -277,20 +276,17 @@ class SharedMemoryFabric(WrappedFabric):
         return self._mpi.sixteen_bit_averaging_of(form, x)
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
-        """Create a window with a zero vector of `length` on this rank; collective."""
         return MpiVectorWindow(
             self._mpi, length, like.dtype, self._create_window, self.reach
         )
 
     def words(self, count: int) -> WordWindow:
-        """Create a window with `count` zero control words on this rank; collective."""
         if self._cpu_atomics:
             return AtomicWordWindow(self._mpi, count)
         return MpiWordWindow(self._mpi, count, self._create_window, self.reach)
 
     @contextmanager
     def subgroup(self, ranks: Sequence[int]) -> Iterator[Fabric | None]:
-        """Open a fabric over `ranks`; see `base.DivisibleFabric`."""
         with self._mpi.subgroup(ranks) as part:
             fabric = create_host_fabric(part, "auto", 0) if part else None
             yield fabric
@@ -298,7 +294,6 @@ class SharedMemoryFabric(WrappedFabric):
                 fabric.close()
 
     def wait_idle(self) -> None:
-        """Wait for all ranks; see `base.DivisibleFabric`."""
         self._mpi.wait_idle()
 
     def close(self) -> None:

@@ -197,7 +197,6 @@ class FlowInterconnect(Interconnect):
     def message(
         self, source: int, target: int, nbytes: float, now: float
     ) -> tuple[Completion, Completion]:
-        """Send a message and return its departure and arrival times."""
         if nbytes <= MAX_CONTROL_BYTES or self.nodes[source] == self.nodes[target]:
             return super().message(source, target, nbytes, now)
         flow = self._send(source, target, nbytes, now + self._far.overhead)
@@ -208,7 +207,6 @@ class FlowInterconnect(Interconnect):
     def operation(
         self, kind: Operation, origin: int, target: int, nbytes: float, now: float
     ) -> Completion:
-        """Start an RMA operation and return its completion time."""
         if nbytes <= MAX_CONTROL_BYTES or self.nodes[origin] == self.nodes[target]:
             return super().operation(kind, origin, target, nbytes, now)
         far, extra_latency = self._far, self._extra_latency(origin, target)
@@ -224,7 +222,6 @@ class FlowInterconnect(Interconnect):
     def exchange(
         self, origin: int, target: int, nbytes: float, now: float
     ) -> Completion:
-        """Start a pipelined pairwise average and return its completion time."""
         if self.nodes[origin] == self.nodes[target]:
             return super().exchange(origin, target, nbytes, now)
         one_way = self._far.latency + self._extra_latency(origin, target)

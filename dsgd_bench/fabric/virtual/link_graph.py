@@ -110,7 +110,6 @@ class LinkGraph:
                 )
 
     def _connect_switches(self, first: str, second: str, rate: float) -> None:
-        """Connect two switches."""
         if first == second:
             raise ConfigError(
                 f"{CONFIG_KEY} connects {first} to itself: remove this link"

@@ -157,7 +157,6 @@ class _CsvRows:
         self.comments = CommentedRows(self.layout)
 
     def describe(self) -> str:
-        """Describe the dialect."""
         layout, repeats = self.layout, self._repeated_headers
         header = "header in a comment" if layout.header else "no header"
         if layout.header_row:

@@ -35,7 +35,6 @@ FEW_VALUES = 20
 """Up to this many distinct values are always accepted as categories."""
 
 MARK_NAMES = {".": "point", ",": "comma"}
-"""Decimal mark -> its name."""
 
 Locate = Callable[[int], str]
 """Describes the position in the file of the cell with a given index."""

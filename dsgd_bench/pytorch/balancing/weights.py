@@ -72,5 +72,4 @@ class GradientWeights:
             scale_tensors(gradients, factor)
 
     def remove(self) -> None:
-        """Remove the hooks."""
         self._hooks.close()

@@ -120,7 +120,6 @@ class LoopOptimizer(UntimedOptimizer):
 
     @property
     def use(self) -> OptimizerUse:
-        """The properties of the optimizers on which an update rule may depend."""
         return self.flat.use.with_clip(self.clip)
 
     def current_rates(self) -> AbstractContextManager[None]:
@@ -256,7 +255,6 @@ class LoopWorker(WorkerDefaults):
         return OWN_GRADIENTS if is_spared else np.zeros_like(x)
 
     def outer_buffer(self, x: Array) -> Array:
-        """Allocate for `buffers.outer_state`."""
         if not (self.optimizer.offloads and on_gpu(x)):
             return np.zeros_like(x)
         from dsgd_bench.arrays import memory  # it loads CuPy

@@ -135,5 +135,4 @@ class BackwardOverlap:
         self._staged.discard()
 
     def remove(self) -> None:
-        """Remove the hooks."""
         self._staged.remove()

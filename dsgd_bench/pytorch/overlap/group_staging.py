@@ -52,7 +52,6 @@ class MemberGradient:
         self._publish()
 
     def remove(self) -> None:
-        """Remove the hooks."""
         self._stager.remove()
 
     def close(self) -> None:

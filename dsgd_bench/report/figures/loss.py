@@ -49,7 +49,6 @@ MIN_RUNS_FOR_MEDIAN = 4
 """Minimum number of runs for drawing the median and range instead of each run."""
 
 MEDIAN_CURVE_POINTS = 200
-"""Number of points of a median curve."""
 
 MARKER_OVERLAP_TOLERANCE = 0.005
 """Relative difference below which a second marker would be hidden by the first."""

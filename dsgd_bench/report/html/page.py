@@ -111,5 +111,4 @@ def _alert_texts(study: StudyReport) -> list[str]:
 
 
 def _to_data_uri(svg: str) -> str:
-    """Return an SVG image as a base64 data URI."""
     return f"data:image/svg+xml;base64,{base64.b64encode(svg.encode()).decode()}"

@@ -23,7 +23,6 @@ NO_LIMIT_VALUES = ("unknown", "none", "n/a", "unlimited")
 """Values of the end-time variable that mean that the job has no time limit."""
 
 POLL_SECONDS = 0.5
-"""Polling interval in seconds."""
 
 
 def may_be_stopped() -> bool:

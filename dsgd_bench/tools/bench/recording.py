@@ -138,7 +138,6 @@ class TimestampingLedger(StepTimers):
     stamps: list[tuple[float, float]] = field(default_factory=list)
 
     def open(self, step: int = 0, elapsed: float = 0.0) -> None:
-        """Start the clock: the next step begins now."""
         super().open(step, elapsed)
         self.stamps.append((self.origin, self.origin))
 

@@ -53,4 +53,3 @@ BENCHMARKS = {
     "transports": Benchmark(TransportOptions, benchmark_transports),
     "tuning": Benchmark(TuningOptions, benchmark_tuning),
 }
-"""Benchmarks by name."""

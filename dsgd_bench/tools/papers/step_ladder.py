@@ -49,7 +49,6 @@ class StepLadder(MessageProblem):
         return len(self._best_means)
 
     def initial(self) -> Array:
-        """Return the initial model as a new array."""
         return np.ones(self.dimension, self.dtype)
 
     def gradient(

@@ -18,7 +18,6 @@ PASSES_PER_GRADIENT = 3
 """Cost of a sample's gradient, in forward passes."""
 
 MIN_CURVE_POINTS = 11
-"""Minimum number of points on the loss curve."""
 
 COARSE_CURVE_POINTS = 8
 """Points on the loss curve of a trial with ``measure.shared_sample`` and a target."""

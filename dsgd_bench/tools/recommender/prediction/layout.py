@@ -50,7 +50,6 @@ class WorkerLayout(NamedTuple):
 
     @property
     def ranks(self) -> int:
-        """Number of ranks."""
         return self.workers * self.ranks_per_worker
 
     @property
