@@ -176,6 +176,11 @@ def verify(trial: Trial, store: Path) -> dict[str, str]:
         The trial, with the hashes recorded when its study was read.
     store : Path
         The folder in which `submit` keeps copies.
+
+    Raises
+    ------
+    ConfigError
+        If an input has changed or is missing, and there is no copy of it.
     """
     copies = {}
     store = next(iter(_submitted), store)  # a pilot's runs are in other folders

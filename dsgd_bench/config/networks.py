@@ -80,7 +80,13 @@ def with_inter_node_link(network: NetworkSpec, link: LinkSpec) -> NetworkSpec:
 
 
 def resolve_network(profile: str, ranks: int) -> NetworkSpec:
-    """Return the named preset, or the network that a machine profile describes."""
+    """Return the named preset, or the network that a machine profile describes.
+
+    Raises
+    ------
+    ConfigError
+        If there is no such preset or file, or the profile does not support `ranks`.
+    """
     if profile in PRESETS:
         return PRESETS[profile]
     if not user_text.exists(Path(profile)):

@@ -47,6 +47,11 @@ class NodeLayout:
 
     def place(self, study_table: Table, network: NetworkSpec | None) -> tuple[int, ...]:
         """Return the ranks on each node of a trial; empty if it only has a rank count.
+
+        Raises
+        ------
+        ConfigError
+            If the number of nodes is invalid, or they have too many ranks.
         """
         allocation = self.allocation if network is None else ()
         if "nodes" in study_table:

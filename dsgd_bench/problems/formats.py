@@ -107,6 +107,12 @@ def parse_idx_images(
     images: tuple[str, bytes], labels: tuple[str, bytes]
 ) -> tuple[Bytes, Bytes]:
     """Return pixels and labels of a pair of IDX files, each given as (name, content).
+
+    Raises
+    ------
+    FormatError
+        If a file is corrupt, the numbers of images and labels differ, or a label is
+        out of range.
     """
     pixels = parse_idx(images[1], images[0], dimensions=3)
     classes = parse_idx(labels[1], labels[0], dimensions=1)

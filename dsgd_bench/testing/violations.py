@@ -67,7 +67,13 @@ def assert_close(
     rank: int | None = None,
     step: int | None = None,
 ) -> None:
-    """Assert that `actual` equals `expected` within an absolute tolerance."""
+    """Assert that `actual` equals `expected` within an absolute tolerance.
+
+    Raises
+    ------
+    ContractError
+        If the shapes differ, or an element is NaN or differs by more than `tolerance`.
+    """
     actual_array, expected_array = np.atleast_1d(actual), np.atleast_1d(expected)
     if actual_array.shape != expected_array.shape:
         sizes = str(expected_array.size), str(actual_array.size)

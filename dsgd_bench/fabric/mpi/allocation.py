@@ -10,6 +10,11 @@ OSC_RDMA_NAME_PREFIX = "rdma window"
 
 def allocate(comm: MPI.Intracomm, nbytes: int, unit: int) -> MPI.Win:
     """Allocate a window with `nbytes` on this rank and displacement `unit`; collective.
+
+    Raises
+    ------
+    FabricError
+        If the library cannot create the window.
     """
     try:
         win = MPI.Win.Allocate(nbytes, unit, comm=comm)

@@ -53,7 +53,13 @@ def check_encoding(encoding: str) -> None:
 
 @contextmanager
 def open_binary(path: Path) -> Iterator[BinaryIO]:
-    """Open a data file for reading, decompressed."""
+    """Open a data file for reading, decompressed.
+
+    Raises
+    ------
+    ConfigError
+        If the file cannot be read, is too large, or its compression is damaged.
+    """
     try:
         if files.size(path) > table.MAX_FILE_BYTES:
             raise OSError(f"it has more than {table.MAX_FILE_BYTES} bytes")

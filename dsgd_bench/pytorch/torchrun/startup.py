@@ -28,6 +28,11 @@ _notices: list[int] = []
 
 def initialize_mpi() -> None:
     """Wait for all of torchrun's processes, and initialize MPI with them as its ranks.
+
+    Raises
+    ------
+    LaunchError
+        If the MPI library cannot join, is initialized already, or a rank is missing.
     """
     from dsgd_bench.host import mpi_bugs
 

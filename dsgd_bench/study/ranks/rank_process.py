@@ -639,6 +639,11 @@ def prepare_process() -> None:
 
 def check_links(machine: Machine, names: Sequence[str]) -> None:
     """Reject host names in ``[links]`` that match no host of this trial or batch job.
+
+    Raises
+    ------
+    ConfigError
+        If there is such a name, since the reported bounds would use the wrong links.
     """
     job_hosts = [
         *names,

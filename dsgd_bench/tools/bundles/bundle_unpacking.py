@@ -59,6 +59,12 @@ def size_limit(packed_bytes: int) -> int:
 
 def unpack(bundle: Path, folder: Path, max_bytes: int | None = None) -> int:
     """Check a bundle and extract it into `folder`; return the number of listed files.
+
+    Raises
+    ------
+    TraceError
+        If the bundle is damaged, too large or does not match its checksums, or if
+        there is not enough disk space.
     """
     try:
         packed_bytes = files.size(bundle)

@@ -195,6 +195,11 @@ class Tuner:
         self, task: SearchTask, stand_in: Trial, searched: SearchOutcome
     ) -> SearchOutcome:
         """Take the choice of a search under another slowdown, and time it under this.
+
+        Raises
+        ------
+        TraceError, StoppedError
+            As `tune` does.
         """
         record = searched.record
         if record is None:

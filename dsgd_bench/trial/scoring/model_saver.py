@@ -65,6 +65,11 @@ class ModelSaver:
 
     def publish(self) -> None:
         """Give the files their final names; call this once, after the trace is written.
+
+        Raises
+        ------
+        TraceError
+            If a file cannot be renamed.
         """
         result = open_trace(self._folder.trace).time_to_target
         rule = result.rule if result else None

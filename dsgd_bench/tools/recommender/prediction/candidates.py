@@ -51,6 +51,11 @@ def is_baseline(kind: str) -> bool:
 
 def list_entrants(conditions: Conditions) -> list[AlgorithmChoice]:
     """Return the candidates that `conditions.settings` select, or else all algorithms.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid.
     """
     if conditions.settings:
         return _selected(conditions)
