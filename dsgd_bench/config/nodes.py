@@ -3,9 +3,8 @@
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
-from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.sweep import Table, as_list
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import schema
 from dsgd_bench.spec.network import NetworkSpec
@@ -108,7 +107,7 @@ def _fill_nodes(ranks: int, capacities: Sequence[int]) -> tuple[int, ...]:
 
 def worker_ranks(tables: Table) -> int:
     """Return the fewest ranks that make whole workers in every trial of a study."""
-    sizes = _as_list(_study_table(tables).get("ranks_per_worker"))
+    sizes = as_list(_study_table(tables).get("ranks_per_worker"))
     return math.lcm(*(size for size in sizes if isinstance(size, int) and size > 0))
 
 
@@ -125,7 +124,7 @@ def check_size_keys(study_table: Table) -> None:
             "study.nodes (--nodes) and study.ranks are both set, but the ranks follow "
             "from the nodes: remove one of them"
         )
-    for value in _as_list(ranks):
+    for value in as_list(ranks):
         if isinstance(value, str) and value != ALL:
             raise ConfigError(
                 f"study.ranks is {schema.format_value(value)} but must be an integer "
@@ -160,7 +159,7 @@ def without_replaced_size(tables: Table, overrides: Table) -> Table:
 def takes_all_ranks(study: Study) -> bool:
     """Return whether a study takes its size from the job that runs it."""
     table = _study_table(study.tables)
-    return "nodes" not in table and ALL in _as_list(table.get("ranks"))
+    return "nodes" not in table and ALL in as_list(table.get("ranks"))
 
 
 def is_sized_by_nodes(study: Study) -> bool:
@@ -176,7 +175,3 @@ def fits(study: Study, allocation: Sequence[int]) -> bool:
 def _study_table(tables: Table) -> Table:
     table = tables.get("study")
     return table if isinstance(table, dict) else {}
-
-
-def _as_list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]

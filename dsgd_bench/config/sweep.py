@@ -27,6 +27,11 @@ Dimension = list[list[tuple[KeyPath, Any]]]
 """One sweep dimension: for each position, the (path, value) pairs of its keys."""
 
 
+def as_list(value: Any) -> list[Any]:
+    """Return the values of a key, which may hold one value or a list of them."""
+    return value if isinstance(value, list) else [value]
+
+
 def leaves(table: Table, prefix: KeyPath = ()) -> Iterator[tuple[KeyPath, Any]]:
     """Yield every value that is not itself a table, with its path."""
     for key, value in table.items():

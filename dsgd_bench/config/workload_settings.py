@@ -11,7 +11,7 @@ from typing import Any
 from dsgd_bench.config import loaded_modules, sweep, tuned
 from dsgd_bench.config.cells import protocols
 from dsgd_bench.config.pinning import pin_references
-from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.sweep import Table, as_list
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import WorkloadSettings
@@ -40,12 +40,12 @@ def apply(
     `written` has the tables before the `overrides`. `list_trials` returns a trial for
     each problem of a [problem] table.
     """
-    entries = _as_list(tables.get("problem"))
+    entries = as_list(tables.get("problem"))
     if not any(map(names_workload, entries)):
         return tables
     is_sweep = tuned.tune_options(tables).pilot
     is_digits = written.get("problem") == protocols.SHIPPED.problem
-    given = _as_list(overrides.get("problem", {}))
+    given = as_list(overrides.get("problem", {}))
     has_given_batch = all("batch" in x for x in given)
     # A shipped study's batch suits the workload that the study itself names.
     is_replaced = any("workload" in x for x in given)
@@ -95,7 +95,7 @@ def names_workload(problem: Any) -> bool:
 
 def _has_optimizer(tables: Table) -> bool:
     name, key = (BENCHMARK, "optimizer") if SIZE in tables else ("optimizer", "kind")
-    entries = _as_list(tables.get(name, {}))
+    entries = as_list(tables.get(name, {}))
     return all(not isinstance(entry, dict) or key in entry for entry in entries)
 
 
@@ -124,9 +124,5 @@ def _with_optimizer(tables: Table, optimizer: str, trial: Trial) -> Table:
         return merged
     folder = Path(loader.location_of(trial.problem.settings["workload"])).parent
     default = pin_references({"kind": optimizer}, folder, ("optimizer",))
-    entries = [default | entry for entry in _as_list(tables.get("optimizer", {}))]
+    entries = [default | entry for entry in as_list(tables.get("optimizer", {}))]
     return tables | {"optimizer": entries if entries[1:] else entries[0]}
-
-
-def _as_list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]

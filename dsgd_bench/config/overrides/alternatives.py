@@ -11,7 +11,7 @@ from typing import Any
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import sweep
-from dsgd_bench.config.sweep import Table
+from dsgd_bench.config.sweep import Table, as_list
 from dsgd_bench.slowdowns import KINDS
 from dsgd_bench.spec import schema
 
@@ -28,19 +28,19 @@ def with_added_algorithms(tables: Table, overrides: Table) -> Table:
     changed = overrides.get("algorithm")
     settings = changed if isinstance(changed, dict) else {}
     added = []
-    for entry in _as_list(table["add"]):
+    for entry in as_list(table["add"]):
         own = entry if isinstance(entry, dict) else {"kind": entry}
         schema.read_value(own.get("kind"), str, "the kind in benchmark.add")
         added.append(sweep.merge(settings, own))
     tables = tables | {
         "benchmark": {key: value for key, value in table.items() if key != "add"},
-        "algorithm": [*_as_list(tables.get("algorithm", [])), *added],
+        "algorithm": [*as_list(tables.get("algorithm", [])), *added],
     }
     if not tables["benchmark"] and "size" not in tables:  # it is an ordinary study
         del tables["benchmark"]
     forms = tables.get("forms")
     if isinstance(forms, dict) and forms.get("contenders"):
-        kinds = [*_as_list(forms.get("always", [])), *(x["kind"] for x in added)]
+        kinds = [*as_list(forms.get("always", [])), *(x["kind"] for x in added)]
         tables["forms"] = forms | {"always": kinds}
     return tables
 
@@ -48,7 +48,7 @@ def with_added_algorithms(tables: Table, overrides: Table) -> Table:
 def without_foreign_settings(tables: Table, overrides: Table) -> Table:
     """Return overridden `tables` whose kinds keep only the overrides that they have."""
     for section in ("algorithm", "slowdown"):
-        changed, entries = overrides.get(section), _as_list(tables.get(section))
+        changed, entries = overrides.get(section), as_list(tables.get(section))
         if not (changed and all(isinstance(x, dict) for x in (changed, *entries))):
             continue
         kinds = {str(kind) for entry in entries for kind in _kinds_of(entry)}
@@ -65,7 +65,7 @@ def with_own_delays(tables: Table, before: Table, overrides: Table) -> Table:
 
     Beside a straggler, ``slowdown.factor`` means that straggler's factor.
     """
-    changed, entries = overrides.get("slowdown"), _as_list(before.get("slowdown"))
+    changed, entries = overrides.get("slowdown"), as_list(before.get("slowdown"))
     is_valid = all(isinstance(table, dict) for table in (changed, *entries))
     if not is_valid or "size" in tables:  # a benchmark's names include the factor
         return tables
@@ -75,7 +75,7 @@ def with_own_delays(tables: Table, before: Table, overrides: Table) -> Table:
     if not (changed and "factor" in changed and has_straggler) or "kind" in changed:
         return tables
     restored = []
-    for entry, table in zip(entries, _as_list(tables["slowdown"]), strict=True):
+    for entry, table in zip(entries, as_list(tables["slowdown"]), strict=True):
         is_delay = _kinds_of(entry) == ["heavy-tailed"] and "factor" in entry
         restored.append(table | {"factor": entry["factor"]} if is_delay else table)
     return tables | {"slowdown": restored if restored[1:] else restored[0]}
@@ -97,11 +97,7 @@ def _settings_of(section: str, kind: str) -> set[str]:
 
 
 def _kinds_of(entry: Table) -> list[Any]:
-    return _as_list(entry.get("kind", "none"))
-
-
-def _as_list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]
+    return as_list(entry.get("kind", "none"))
 
 
 def select_slowdowns(tables: Table, overrides: Table) -> list[Table]:
