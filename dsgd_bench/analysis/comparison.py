@@ -301,12 +301,6 @@ def split_by_condition(
     return conditions
 
 
-def keeps_step(kind: str) -> bool | None:
-    """Return whether a straggler eventually slows all workers; None if unknown."""
-    algorithm = ALGORITHMS.get(kind)
-    return None if algorithm is None else algorithm.keeps_step
-
-
 def is_reference(kind: str) -> bool:
     """Return whether other algorithms are compared with this one."""
     algorithm = ALGORITHMS.get(kind)

@@ -13,7 +13,6 @@ from dsgd_bench.config.identity import (
     with_first_paths,
 )
 from dsgd_bench.plugins import loader
-from dsgd_bench.slowdowns import kind_of
 from dsgd_bench.slowdowns.facts import slowed_workers
 from dsgd_bench.spec.failures import FailuresSpec
 from dsgd_bench.spec.input_file import short_hashes
@@ -90,15 +89,6 @@ def failure_settings(settings: Mapping[str, Any]) -> FailuresSpec:
     return FailuresSpec(
         **{keys[name]: settings[name] for name in keys & settings.keys()}
     )
-
-
-def slow_factor(spec: SlowdownSpec) -> float | None:
-    """Return the factor by which a straggler is slower; 1 without slowdown.
-
-    Return None if no single factor describes the slowdown, as with random delays or
-    slow links.
-    """
-    return None if spec.links.label else kind_of(spec).constant
 
 
 def target_label(

@@ -67,16 +67,13 @@ def read_machine(arguments: argparse.Namespace) -> Machine:
 
 
 def read_named_study(
-    arguments: argparse.Namespace,
-    changes: Sequence[str] = (),
-    node_sizes: Sequence[int] = (),
+    arguments: argparse.Namespace, changes: Sequence[str] = ()
 ) -> "Study":
     """Read the command's study, with `changes`, for the nodes that will run it.
 
-    These are the nodes of the enclosing MPI job if `node_sizes` gives their ranks, and
-    otherwise those of the simulated network, the batch job or the machine file.
+    These are the nodes of the simulated network, the batch job or the machine file.
     """
-    return _prepare_study(_load_study(arguments, changes, node_sizes), arguments)
+    return _prepare_study(_load_study(arguments, changes, ()), arguments)
 
 
 def _load_study(

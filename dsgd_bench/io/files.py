@@ -101,17 +101,17 @@ def size(path: Path) -> int:
     return status.st_size
 
 
-def read_head(path: Path, *, nbytes: int = HEAD_BYTES) -> str:
-    """Return the first `nbytes` bytes of a regular file of any size, as text."""
+def read_head(path: Path) -> str:
+    """Return the first `HEAD_BYTES` of a regular file of any size, as text."""
     with _open_regular_file(path) as file:
-        return file.read(nbytes).decode("utf-8", errors="replace")
+        return file.read(HEAD_BYTES).decode("utf-8", errors="replace")
 
 
-def read_tail(path: Path, *, nbytes: int = TAIL_BYTES) -> str:
-    """Return the last `nbytes` bytes of a regular file of any size, as text."""
+def read_tail(path: Path) -> str:
+    """Return the last `TAIL_BYTES` of a regular file of any size, as text."""
     with _open_regular_file(path) as file:
-        file.seek(max(0, os.fstat(file.fileno()).st_size - nbytes))
-        return file.read(nbytes).decode("utf-8", errors="replace")
+        file.seek(max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES))
+        return file.read(TAIL_BYTES).decode("utf-8", errors="replace")
 
 
 @contextmanager

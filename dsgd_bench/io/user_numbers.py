@@ -54,12 +54,6 @@ def to_float(cell: str) -> float:
     return float(_without_grouping(cell, ".") or _without_grouping(cell, ","))
 
 
-def is_grouped(cell: str, decimal: str) -> bool:
-    """Return whether a number with this decimal mark has thousands separators."""
-    whole = cell.translate(_SEPARATOR_TRANSLATION).partition(decimal)[0]
-    return _other_mark(decimal) in whole or " " in whole.strip("+- ")
-
-
 @dataclass(frozen=True)
 class NumberFormat:
     """The number format of one file.

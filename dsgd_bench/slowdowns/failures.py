@@ -57,11 +57,6 @@ class Change(NamedTuple):
     returned: tuple[int, ...]
     living: tuple[int, ...]
 
-    @property
-    def survivors(self) -> tuple[int, ...]:
-        """The living workers that keep their state."""
-        return tuple(rank for rank in self.living if rank not in self.returned)
-
 
 class FailureSchedule:
     """The failures and returns of a trial, with all times on the trial's clock.

@@ -87,14 +87,12 @@ def estimate_trials(
     return estimates
 
 
-def estimate_trial(
-    trial: Trial, machine: Machine | None = None, *, is_search: bool = False
-) -> float | None:
+def estimate_trial(trial: Trial, *, is_search: bool = False) -> float | None:
     """Return the seconds that a trial takes; None if only a run tells.
 
     A run of a search is charged its whole budget, but evaluates few models.
     """
-    machine = machine or Machine()
+    machine = Machine()
     try:
         return _estimate(_estimate_cost(trial, machine), machine, is_search=is_search)
     except Exception:  # noqa: BLE001 (the trial reports a fault of the user's code)

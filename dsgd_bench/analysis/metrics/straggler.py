@@ -12,8 +12,6 @@ from dsgd_bench.analysis.aggregation import RunGroup, seconds_per_epoch
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
 
-PAPER = "Lian et al., Asynchronous Decentralized Parallel SGD, ICML 2018"
-
 
 @dataclass(frozen=True)
 class PaperPoint:

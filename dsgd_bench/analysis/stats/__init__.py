@@ -1,1 +1,1 @@
-"""Nonparametric statistics: confidence intervals, paired tests and alpha spending."""
+"""Statistics: medians, paired comparisons and their confidence intervals."""

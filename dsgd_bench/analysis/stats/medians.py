@@ -98,11 +98,9 @@ def median_ranks(
     return (rank, count + 1 - rank) if rank else None
 
 
-def median_interval(
-    values: Sequence[float], *, confidence: float = CONFIDENCE
-) -> tuple[float, float] | None:
+def median_interval(values: Sequence[float]) -> tuple[float, float] | None:
     """Return the order-statistics confidence interval of the median, or None."""
-    ranks = median_ranks(len(values), confidence=confidence)
+    ranks = median_ranks(len(values))
     if ranks is None:
         return None
     ordered = sorted(values)
@@ -137,11 +135,7 @@ def censored_estimate(
 
 
 def ratio_of_medians(
-    numerator: Sequence[float],
-    denominator: Sequence[float],
-    *,
-    resamples: int = RESAMPLES,
-    seed: int = BOOTSTRAP_SEED,
+    numerator: Sequence[float], denominator: Sequence[float]
 ) -> Estimate | None:
     """Return median(numerator) / median(denominator) with a percentile bootstrap.
 
@@ -157,19 +151,15 @@ def ratio_of_medians(
         low = min(numerator) / max(denominator)
         high = max(numerator) / min(denominator)
         return Estimate(value, low, high, count, None)
-    rng = np.random.default_rng(seed)
-    ratios = _resampled_medians(numerator, resamples, rng) / _resampled_medians(
-        denominator, resamples, rng
-    )
+    rng = np.random.default_rng(BOOTSTRAP_SEED)  # equal runs give equal intervals
+    ratios = _resampled_medians(numerator, rng) / _resampled_medians(denominator, rng)
     tail = (1.0 - CONFIDENCE) / 2.0
     low, high = np.quantile(ratios, [tail, 1.0 - tail])
     return Estimate(value, float(low), float(high), count, CONFIDENCE)
 
 
-def _resampled_medians(
-    values: Sequence[float], resamples: int, rng: np.random.Generator
-) -> np.ndarray:
-    """Return the medians, shape (resamples,), of samples drawn with replacement."""
+def _resampled_medians(values: Sequence[float], rng: np.random.Generator) -> np.ndarray:
+    """Return the medians, shape (RESAMPLES,), of samples drawn with replacement."""
     pool = np.asarray(values, dtype=np.float64)
-    drawn = rng.integers(0, pool.size, size=(resamples, pool.size))
+    drawn = rng.integers(0, pool.size, size=(RESAMPLES, pool.size))
     return np.asarray(np.median(pool[drawn], axis=1))

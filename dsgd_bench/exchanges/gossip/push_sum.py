@@ -352,7 +352,7 @@ class SharedMemoryPushSum(CollectiveResource):
         weights: bool = True,
         state: CheckpointState | None = None,
     ) -> None:
-        self._fabric, self._ledger, self._rank = fabric, fabric.ledger, fabric.rank
+        self._fabric, self._ledger = fabric, fabric.ledger
         self._z, self._weights = z, weights
         self._debiased = False
         self._cycles = {

@@ -38,7 +38,7 @@ class StridedConvolution:
         self.part = part
         self._source, self._target, self._scratch = source, target, scratch
         self._grad_in = grad_in
-        self._size, self._stride = size, stride
+        self._stride = stride
         offsets = range(-(size // 2), size // 2 + 1)
         self._taps = [(dy, dx) for dy in offsets for dx in offsets]
         self._c_in, self._c_out = source.shape.channels, target.shape.channels

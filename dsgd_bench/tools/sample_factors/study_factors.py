@@ -142,11 +142,6 @@ class EfficiencyStudy:
                 return self._summarize(ladders)
             self._climb(ladders, missing, "baseline at further budgets")
 
-    @property
-    def measurements(self) -> list[tuple[Trial, TunedResult]]:
-        """The study's trial and the runs of each row, once `measure` has returned."""
-        return [(c.task.trial, self._result(c.task)) for c in self._configurations]
-
     def _best_baseline(self, comparison: Comparison) -> SearchTask:
         if len(comparison.baselines) == 1:
             return comparison.baselines[0]

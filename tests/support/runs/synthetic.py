@@ -20,7 +20,6 @@ import numpy as np
 from dsgd_bench import trace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import Algorithm
-from dsgd_bench.analysis.comparison import keeps_step
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -130,7 +129,7 @@ def make_trace(spec: Trial, *, noise: float = 0.0, moments: int = 20) -> Any:
     servers = algorithm.servers(spec.algorithm.settings, spec.ranks)
     workers = spec.ranks - servers
     seconds = spec.budget.seconds or 1.0
-    stretch, waits = 1.0 + noise, bool(keeps_step(algorithm.name))
+    stretch, waits = 1.0 + noise, bool(algorithm.keeps_step)
     own = np.full(workers, COMPUTE_SECONDS)
     slow = [rank for rank in spec.slowdown.ranks if rank < workers]
     own[slow] *= spec.slowdown.factor
@@ -231,7 +230,7 @@ def _staleness(
     factor = spec.slowdown.factor
     if algorithm.staleness == "none":
         return np.full(workers, np.nan)
-    if keeps_step(algorithm.name):
+    if algorithm.keeps_step:
         return np.ones(workers)
     if algorithm.staleness == "steps":
         return np.full(workers, factor)

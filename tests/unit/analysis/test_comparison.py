@@ -6,9 +6,10 @@ from math import inf
 import msgspec
 import pytest
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import winners
 from dsgd_bench.analysis.aggregation import group_runs, summarize
-from dsgd_bench.analysis.comparison import compare_configs, keeps_step
+from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.stats.speedup_interval import Significance
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.numbers import TIMES, format_estimate, format_speedup
@@ -21,10 +22,9 @@ from tests.support.runs.timed_runs import summarize_runs, timed_runs
 
 @pytest.mark.usefixtures("few_figures")
 def test_osgp_counts_as_lockstep():
-    assert keeps_step("osgp")
-    assert keeps_step("sgp")
-    assert not keeps_step("adpsgd")
-    assert keeps_step("nothing known") is None
+    assert ALGORITHMS["osgp"].keeps_step
+    assert ALGORITHMS["sgp"].keeps_step
+    assert not ALGORITHMS["adpsgd"].keeps_step
 
 
 def test_missed_targets_do_not_lower_medians():

@@ -22,7 +22,6 @@ def test_events_at_one_time_are_one_change():
     first, second = schedule(events=events).changes(until=4)
     assert first == Change(1.0, (0, 2), (), (1, 3))
     assert second == Change(3.0, (1,), (1, 2), (1, 2, 3))
-    assert second.survivors == (3,)
 
 
 def test_worker_that_returns_and_fails_at_once_changes_nothing():

@@ -7,7 +7,7 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import group_runs, summarize
-from dsgd_bench.analysis.comparison import compare_configs, keeps_step
+from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
 from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
 from dsgd_bench.analysis.expectations.timing import check_no_waiting
@@ -55,7 +55,7 @@ def test_every_expectation_holds_on_a_conforming_study(conforming, name):
 
 def test_every_algorithm_has_timing_and_traffic_findings(conforming):
     timed = [*conforming["all-wait"].findings, *conforming[ASYNC_SLOWDOWN].findings]
-    known = {kind for kind in CONFORMING_KINDS if keeps_step(kind) is not None}
+    known = {x for x in CONFORMING_KINDS if ALGORITHMS[x].keeps_step is not None}
     # a worker that abandons gradients has no baseline throughput to compare with
     known -= {kind for kind in known if "restarts" in ALGORITHMS[kind].traits}
     assert {f.subject.partition(",")[0] for f in timed} == known

@@ -5,7 +5,6 @@ import pytest
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.base import algorithm
 from dsgd_bench.algorithms.facts import Facts, to_neighbors
-from dsgd_bench.analysis import labels
 from dsgd_bench.config import naming, read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.graphs import registry as graph_registry
@@ -432,8 +431,6 @@ def test_rejects_invalid_slow_links(link_study, links, expected_reason):
     assert "slowdown.links" in str(caught.value)
 
 
-def test_slow_links_have_no_factor_and_are_not_the_baseline():
+def test_slow_links_make_no_rank_slow():
     spec = SlowdownSpec(links=SlowLinksSpec(bandwidth=1e6))
-    assert labels.slow_factor(spec) is None
-    assert labels.slow_factor(SlowdownSpec()) == 1.0
     assert slow_ranks(spec, 4) == ()

@@ -17,5 +17,5 @@ def fresh(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(report.report, "find_spec", lambda _: None)
         assert dispatch.main(["simulate", str(study), "--results", str(results)]) == 0
-        bundle.write_bundle([results], home / "fresh.tar.gz")
+        bundle.create_bundle([results], home / "fresh.tar.gz")
     return home / "fresh.tar.gz"

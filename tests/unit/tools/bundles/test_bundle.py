@@ -30,7 +30,7 @@ def results(tmp_path_factory):
 @pytest.fixture(scope="module")
 def bundle_path(results, tmp_path_factory):
     out = tmp_path_factory.mktemp("bundle") / "papers.tar.gz"
-    bundle.write_bundle([results], out)
+    bundle.create_bundle([results], out)
     return out
 
 
@@ -79,7 +79,7 @@ def test_another_file_is_not_overwritten(results, tmp_path, is_tar):
         pack({"mine/study.toml": b"[study]"}, out)
     before = out.read_bytes()
     with pytest.raises(ConfigError, match="is not a bundle"):
-        bundle.write_bundle([results], out)
+        bundle.create_bundle([results], out)
     assert out.read_bytes() == before
 
 

@@ -19,7 +19,7 @@ def test_redacted_paths_stay_distinct(tmp_path, any_trace_is_valid):
         for user in ("NAMEa", "NAMEb"):
             study = tmp_path / top / "home" / "NAMEc" / "toy"
             save(study, settings={"file": f"/home/{user}/train.csv"})
-    bundle.write_bundle([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
+    bundle.create_bundle([tmp_path / "a", tmp_path / "b"], tmp_path / "b.tar.gz")
     members = read_members(tmp_path / "b.tar.gz")
     assert private_markers(*members.values()) == set()
     checked = bundle.check_bundle(tmp_path / "b.tar.gz")
