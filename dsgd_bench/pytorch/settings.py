@@ -52,8 +52,6 @@ class LoopSettings:
     ----------
     spec : AlgorithmSpec
         The algorithm's name and all its settings.
-    sources : mapping
-        Source code of the plug-ins that `spec` names.
     tuned : OptimizerSpec or None
         The optimizer of the study file, if there is one.
     max_grad_norm : float

@@ -74,8 +74,6 @@ class GpuTransport:
         ``"staged"`` or ``"ipc"``.
     messages : str
         ``"staged"`` or ``"gpu-aware"``; also applies to MPI's collectives.
-    why : str
-        Short reason for the choice.
     """
 
     windows: str

@@ -84,8 +84,6 @@ class HostTransport:
     ----------
     vectors : str
         ``"shared"`` for loads and stores in shared memory, or ``"mpi"``.
-    why : str
-        Short reason for the choice.
     """
 
     vectors: Literal["shared", "mpi"]

@@ -74,11 +74,6 @@ def create_host_fabric(
     model_bytes : int
         Model size in bytes, which determines the shared memory required, and the
         sizes at which the all-reduce is timed.
-
-    Raises
-    ------
-    ConfigError
-        If ``"shared"`` is requested but shared memory is unavailable.
     """
     node = cast(
         MPI.Intracomm, fabric.comm.Split_type(MPI.COMM_TYPE_SHARED, fabric.rank)

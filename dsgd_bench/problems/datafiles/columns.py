@@ -41,13 +41,7 @@ CODE = re.compile(r"0\d+")
 
 
 def find_notation(table: Table, settings: FileSettings) -> Notation:
-    """Return the notation of numbers that a binary file stores as text.
-
-    Raises
-    ------
-    ConfigError
-        If the decimal mark is ambiguous.
-    """
+    """Return the notation of numbers that a binary file stores as text."""
     if settings.decimal != "auto":
         return notation.declared_notation(settings.decimal)
     survey = notation.MarkSurvey()
@@ -110,13 +104,7 @@ def _is_measured(label: Column) -> bool:
 
 
 def parse_feature(table: Table, column: Column, settings: FileSettings) -> Column:
-    """Return a feature as numbers or sorted categories; a missing cell is NaN or "".
-
-    Raises
-    ------
-    ConfigError
-        If a cell is invalid, or too many categories are declared.
-    """
+    """Return a feature as numbers or sorted categories; a missing cell is NaN or ""."""
     if column.name in list_categorical(table, settings):
         return _declared_categories(table, column)
     if isinstance(column, NumberColumn) or holds_measurements(column):

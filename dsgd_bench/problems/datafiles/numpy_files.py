@@ -36,13 +36,7 @@ BLOCKS = 16
 
 
 def read_npy(stream: BinaryIO, settings: FileSettings) -> Table:
-    """Read a matrix or a structured array as a table.
-
-    Raises
-    ------
-    ConfigError
-        If the file is damaged, or the array is not a table.
-    """
+    """Read a matrix or a structured array as a table."""
     with _reading():
         columns = _read_numeric_columns(stream)
         if not columns:

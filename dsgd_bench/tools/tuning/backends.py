@@ -71,13 +71,7 @@ class MpiBackend:
     name: ClassVar[Backend] = "mpi"
 
     def run(self, trial: Trial, limit: float) -> RunResult:
-        """Train for at most `limit` seconds.
-
-        Raises
-        ------
-        LaunchError
-            If the run fails or is stopped.
-        """
+        """Train for at most `limit` seconds."""
         if limit < (trial.budget.seconds or math.inf):
             budget = structs.replace(trial.budget, seconds=max(limit, 1e-3))
             trial = structs.replace(trial, budget=budget)

@@ -100,8 +100,6 @@ class GroupGradient:
 
     Parameters
     ----------
-    group : RankGroup
-        The ranks, with their `vectors` set.
     batch : int
         The mini-batch size of the whole worker.
 

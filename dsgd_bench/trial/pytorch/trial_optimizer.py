@@ -33,11 +33,6 @@ class TorchOptimizer(UntimedOptimizer):
         This rank's checkpointed state, if the trial may be stopped and resumed.
     round_samples : int
         Samples of one round: the batch size times the number of workers.
-
-    Raises
-    ------
-    ConfigError
-        If the optimizer or the scheduler cannot be built or is not supported.
     """
 
     def __init__(
