@@ -32,6 +32,7 @@ class CudaGraphCache:
 
     @property
     def graph_count(self) -> int:
+        """Number of cached graphs."""
         return len(self._graphs)
 
     def __call__(

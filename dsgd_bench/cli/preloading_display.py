@@ -17,9 +17,11 @@ class PreloadingDisplay:
         self._display, self._has_loaded = display, False
 
     def expecting(self, countdown: Countdown, /) -> None:
+        """Announce a round of trials."""
         self._display.expecting(countdown)
 
     def starting(self, trial: Trial, number: int, total: int, /) -> None:
+        """Announce the next trial."""
         self._display.starting(trial, number, total)
 
     def evaluating(self, done: int, total: int, /) -> None:
@@ -33,4 +35,5 @@ class PreloadingDisplay:
                 preloading.preload()
 
     def ended(self, trial: Trial, outcome: str, /) -> None:
+        """Show the outcome of the trial."""
         self._display.ended(trial, outcome)

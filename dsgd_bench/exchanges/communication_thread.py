@@ -45,6 +45,7 @@ class CommunicationThread:
             self._thread.join()
 
     def check(self) -> None:
+        """Re-raise the exception of a failed task, if any, without waiting."""
         self._thread.check()
 
     def during(

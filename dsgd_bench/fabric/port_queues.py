@@ -35,4 +35,5 @@ class PortQueues:
         return end / TICKS_PER_SECOND + self._offset
 
     def free(self) -> None:
+        """Free the window."""
         self._words.free()

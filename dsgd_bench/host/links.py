@@ -89,6 +89,7 @@ class HostLinks:
 
     @property
     def uneven(self) -> bool:
+        """Whether the hosts have links of different bandwidths."""
         return len(set(self._bytes_per_second.tolist())) > 1
 
     @property

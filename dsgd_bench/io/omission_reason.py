@@ -35,6 +35,7 @@ class OmissionReason(str):
 
     @classmethod
     def create(cls, cause: str, detail: str, round_seconds: float = 0.0) -> Self:
+        """Return a new reason."""
         return cls._combine(f"{cause}: {detail}", _Data(cause, float(round_seconds)))
 
     @classmethod

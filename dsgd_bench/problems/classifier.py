@@ -136,6 +136,7 @@ class Classifier(ProblemExtras):
         return self._build_batch(count, HOST).builder.nbytes
 
     def initial(self) -> Array:
+        """Return the initial model, identical on every rank, as a new array."""
         x: Array = np.zeros(self.dimension, self.dtype)
         self._template_network.initialize(x, rng.generator(self._seed, "initial"))
         return self._device.put(x)
@@ -147,6 +148,7 @@ class Classifier(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         count = len(indices)
         if count not in self._batches:
             self._batches[count] = self._build_batch(count)

@@ -92,6 +92,7 @@ class ConvClassifier(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         with shared_pool().single_threaded_blas():
             return super().gradient(x, indices, out, ready)
 

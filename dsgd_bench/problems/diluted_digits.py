@@ -110,6 +110,7 @@ class DilutedDigits(Perceptron):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         digits, weights = self._find_digits(np.asarray(indices))
         count = len(digits)
         if count not in self._weights:
@@ -120,6 +121,7 @@ class DilutedDigits(Perceptron):
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
+        """Compute `gradient` for each row of `models`; see `base.Stackable`."""
         digits, weights = self._find_digits(batches)
         return self._stack_gradients(models, digits, out, weights)
 

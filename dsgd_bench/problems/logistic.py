@@ -148,6 +148,7 @@ class Logistic(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         workspace = self._workspace(len(indices))
         arrays.copy_from_host(np.asarray(indices, np.int64), workspace.indices)
         gather(self._device_data[0], workspace.indices, workspace.inputs)

@@ -75,6 +75,7 @@ class Perceptron(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         if ready is None or self._slices == 1:
             return super().gradient(x, indices, out, ready)
         loss = super().gradient(x, indices, out)
@@ -117,6 +118,7 @@ class Perceptron(Classifier):
     def gradients(
         self, models: Array, batches: NDArray[np.intp], out: Array
     ) -> NDArray[np.float64]:
+        """Compute `gradient` for each row of `models`; see `base.Stackable`."""
         if self._batch_norm:
             return np.array(list(map(self.gradient, models, batches, out)))
         return self._stack_gradients(models, batches, out)

@@ -180,6 +180,7 @@ class PluginProblem(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         try:
             with self._project:
                 returned = self._instance.gradient(x, indices, out)

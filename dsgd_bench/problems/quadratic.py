@@ -112,6 +112,7 @@ class Quadratic:
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         workspace = self._workspace(len(indices))
         if self._device.kind != "cpu":
             copy_from_host(np.asarray(indices, np.int64), workspace.indices)

@@ -115,6 +115,7 @@ class Transformer(Classifier):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss."""
         batch = self._inputs, self._labels, np.ascontiguousarray(indices, np.int64)
         loss = host_kernels.transformer_gradient(x, out, *(batch + self._kernel_setup))
         if loss is None:

@@ -86,9 +86,11 @@ class ThreadPacedBudget:
 
     @property
     def epochs(self) -> float:
+        """Number of completed epochs."""
         return self._budget.epochs
 
     def allows_step(self, steps: int, elapsed: float) -> bool:
+        """Return whether this rank takes another step."""
         if self._started:  # the first step starts the thread
             self._await_pass()
             self._await_pass()  # the first pass may have started before the gradient

@@ -27,6 +27,13 @@ class Runs(NamedTuple):
     shape: tuple[int, ...]
 
     def decode(self) -> NDArray[Any]:
+        """Return the array.
+
+        Raises
+        ------
+        ValueError
+            If the runs do not match the shape.
+        """
         if self.lengths.dtype.kind != "u" or self.lengths.sum() != prod(self.shape):
             raise ValueError(f"its runs do not fill an array of shape {self.shape}")
         return np.repeat(self.values, self.lengths.astype(np.intp)).reshape(self.shape)

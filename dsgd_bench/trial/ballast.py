@@ -116,6 +116,7 @@ class BallastedProblem(ProblemExtras):
 
     @property
     def labels(self) -> NDArray[np.int64] | None:
+        """The classes of the training samples."""
         return self.trained.labels
 
     def least_batch(self) -> int:

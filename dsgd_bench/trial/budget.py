@@ -243,9 +243,11 @@ class LengthenedBudget:
 
     @property
     def epochs(self) -> float:
+        """See `StepBudget`."""
         return self._limit.epochs
 
     def allows_step(self, steps: int, elapsed: float) -> bool:
+        """Return whether this rank should take another step."""
         is_enough = steps >= self._steps and elapsed >= self._seconds
         if self._min_steps:  # one worker ends the run, so that none is left alone
             is_late = elapsed >= self._limit.seconds

@@ -66,6 +66,7 @@ class RandomTimes:
         self._draws = rng.StepDraws(seed, "gradient-time", rank, sample)
 
     def seconds(self, step: int) -> float:
+        """Return the gradient time of `step` in seconds."""
         return self._draws[step]
 
     def take(self, first: int, count: int) -> Times:
@@ -81,6 +82,7 @@ class ResampledTimes:
         self._draws = rng.StepDraws(seed, "gradient-time", rank)
 
     def seconds(self, step: int) -> float:
+        """Return the gradient time of `step` in seconds."""
         return self._times.item(int(self._draws[step] * len(self._times)))
 
     def take(self, first: int, count: int) -> Times:
@@ -96,6 +98,7 @@ class AccumulatedTimes:
         self._times, self._count = times, count
 
     def seconds(self, step: int) -> float:
+        """Return the gradient time of `step` in seconds."""
         return float(self._times.take(self._count * step, self._count).sum())
 
     def shares(self, step: int) -> Times:
@@ -117,6 +120,7 @@ class ReplayedTimes:
         self._times = times
 
     def seconds(self, step: int) -> float:
+        """Return the gradient time of `step` in seconds."""
         return self._times.item(step % len(self._times))
 
 

@@ -129,6 +129,7 @@ class SegmentPlan:
         return not self._has_run
 
     def run_segment(self) -> None:
+        """Run the next segment."""
         self._run_until(self._trial.budget)
 
     def end_training(self) -> bool:

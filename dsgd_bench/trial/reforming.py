@@ -123,6 +123,7 @@ class MemberSegment(Segment):
 
     @property
     def epochs(self) -> float:
+        """Epochs completed by all ranks together, as far as this rank knows."""
         return self._budget.epochs
 
     @property
@@ -130,6 +131,7 @@ class MemberSegment(Segment):
         return min(self.last_second, self._run.budget_seconds)
 
     def allows_step(self, steps: int, elapsed: float) -> bool:
+        """Return whether to take another step, given this rank's steps and seconds."""
         if self._stall_end > self._deadline:
             return False
         steps += self._missed

@@ -57,6 +57,7 @@ class PushSumMass:
 
     @property
     def w(self) -> float:
+        """The push-sum weight."""
         return float(self.packet[-1])
 
     def debias(self, z: Array, weights: bool) -> None:

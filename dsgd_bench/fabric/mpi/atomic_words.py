@@ -113,9 +113,11 @@ class AtomicWordWindow(MpiWindow):
         self._fabric.pause(seconds)
 
     def wait_for(self, rank: int, index: int, minimum: int) -> None:
+        """Wait until a word of `rank` has reached `minimum`."""
         wait_for_word(self._fabric, self._words[rank], index, minimum)
 
     def wake(self, index: int) -> None:
+        """Wake the ranks that wait for a word of this rank."""
         wake_waiters(self._fabric, self._words[self._fabric.rank], index)
 
     def free(self) -> None:

@@ -231,6 +231,7 @@ class MpiFabric(Communicator):
         self._record_block_collective(values.nbytes, entered)
 
     def all_gather(self, values: NDArray[Any]) -> None:
+        """Gather every rank's block of `values` on all ranks, in place."""
         entered = self.now()
         check_count(values.size // self.size)
         self._barrier_if_large(values.nbytes)
@@ -282,6 +283,7 @@ class MpiFabric(Communicator):
         return _SixteenBitAllReduce(self, x, self._progress, form)
 
     def zeros_like(self, x: Array) -> Array:
+        """Return a vector of zeros like `x`."""
         return np.zeros_like(x)
 
     def peers(self, x: Array) -> dict[int, Array]:
@@ -292,24 +294,30 @@ class MpiFabric(Communicator):
         """Do nothing, since `zeros_like` returns ordinary arrays."""
 
     def vectors(self, length: int, like: NDArray[Any]) -> MpiVectorWindow:
+        """Create a window with a zero vector of `length` on this rank; collective."""
         return MpiVectorWindow(self, length, like.dtype)
 
     def window_bus(self, like: NDArray[Any]) -> None:
         """Return None, since vectors and windows are both in host memory."""
 
     def words(self, count: int) -> MpiWordWindow:
+        """Create a window with `count` control words on this rank; collective."""
         return MpiWordWindow(self, count)
 
     def messages(self) -> "MpiMessages":
+        """Open a channel for two-sided messages; collective."""
         return MpiMessages(self)
 
     def notifications(self) -> Notifications:
+        """Open a channel for notifications; collective."""
         return MpiNotifications(self)
 
     def helper(self) -> "HelperThread":
+        """Create a helper thread that runs concurrently with the training thread."""
         return HelperThread()
 
     def mutex(self) -> AbstractContextManager[object]:
+        """Create a lock for this rank's threads."""
         return threading.Lock()
 
     def gather(self, value: object) -> list[Any]:
@@ -361,6 +369,7 @@ class MpiFabric(Communicator):
         self.wait(self.comm.Irecv(data, rank))
 
     def agree(self, value: T, rule: Callable[[list[T]], R]) -> R:
+        """All-gather `value` and return `rule` applied to the list, on every rank."""
         return rule(self.gather(value))
 
     def nodes(self) -> list[str]:
@@ -446,6 +455,7 @@ class MpiFabric(Communicator):
 
     @contextmanager
     def subgroup(self, ranks: Sequence[int]) -> Iterator["MpiFabric | None"]:
+        """Open a fabric over `ranks`; see `base.DivisibleFabric`."""
         self.barrier()  # the split would busy-wait
         part = self.split(ranks)
         if part is None:

@@ -167,6 +167,7 @@ class RankGroup:
         self.count_bytes(g[part])
 
     def wait_for_average(self, timeout: float | None = None) -> bool:
+        """Wait for the oldest average; return whether it ended within `timeout`."""
         return cast(GroupReducer, self._reducer).wait(timeout)
 
     def describe(self, everyone: Mapping[str, Any]) -> dict[str, Any]:

@@ -282,6 +282,7 @@ class SharedMemoryFabric(WrappedFabric):
 
     @contextmanager
     def subgroup(self, ranks: Sequence[int]) -> Iterator[Fabric | None]:
+        """Open a fabric over `ranks`; see `base.DivisibleFabric`."""
         with self._mpi.subgroup(ranks) as part:
             fabric = create_host_fabric(part, "auto", 0) if part else None
             yield fabric
@@ -289,6 +290,7 @@ class SharedMemoryFabric(WrappedFabric):
                 fabric.close()
 
     def wait_idle(self) -> None:
+        """Wait for all ranks; see `base.DivisibleFabric`."""
         self._mpi.wait_idle()
 
     def close(self) -> None:

@@ -135,6 +135,7 @@ class VirtualFabric(VirtualRank):
             )
 
     def average(self, x: Array) -> None:
+        """Average `x` over all ranks in place, with a blocking all-reduce."""
         with self.averaging(x):
             pass
 
@@ -158,6 +159,7 @@ class VirtualFabric(VirtualRank):
         """Do nothing: simulated ranks need no connections."""
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
+        """Send block k of `values` to rank k and receive its block in `out`."""
         n = self.size
         blocks = self._run_collective(
             "all-to-all", values.nbytes, values.reshape(n, -1)
@@ -165,6 +167,7 @@ class VirtualFabric(VirtualRank):
         out.reshape(n, -1)[:] = blocks[:, self.rank]
 
     def all_gather(self, values: NDArray[Any]) -> None:
+        """Gather every rank's block of `values` on all ranks, in place."""
         parts = values.reshape(self.size, -1)
         parts[:] = self._run_collective("all-gather", values.nbytes, parts[self.rank])
 
@@ -182,6 +185,7 @@ class VirtualFabric(VirtualRank):
         return cast(NDArray[Any], state.result)
 
     def until(self, done: Callable[[], bool]) -> None:
+        """Wait until other ranks' writes to shared memory make ``done()`` true."""
         while not done():
             self.world.sleep(POLL_SECONDS)
 
@@ -194,14 +198,17 @@ class VirtualFabric(VirtualRank):
         return parts[self.rank]
 
     def peers(self, x: Array) -> dict[int, Array]:
+        """Return the vectors that ranks in `reach` allocated together with `x`."""
         if len(self.reach) == 1:
             return {self.rank: x}
         return dict(enumerate(self._shared[id(x)]))
 
     def reclaim(self) -> None:
+        """Release the `zeros_like` vectors."""
         self._shared.clear()
 
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
+        """Create a window with a zero vector of `length` on each rank; collective."""
         parts = self._allocate_adjacent(length, like.dtype)
         network = self.world.network
         if isinstance(network, Interconnect):
@@ -215,6 +222,7 @@ class VirtualFabric(VirtualRank):
         return VirtualBus(self.world, *ports) if ports else None
 
     def words(self, count: int) -> WordWindow:
+        """Create a window with `count` control words per rank; collective."""
         parts = self._allocate_adjacent(count, np.int64)
         network = self.world.network
         if isinstance(network, Interconnect):
@@ -231,14 +239,17 @@ class VirtualFabric(VirtualRank):
         return cast(list[NDArray[Any]], state.result)
 
     def messages(self) -> "VirtualMessages":
+        """Open a channel for two-sided messages; collective."""
         self._channels += 1
         self.barrier()
         return VirtualMessages(self, self._channels)
 
     def notifications(self) -> "VirtualNotifications":
+        """Open a channel for notifications; collective."""
         return VirtualNotifications(self)
 
     def helper(self) -> "HelperGreenlet":
+        """Create a helper greenlet that runs concurrently with training."""
         return HelperGreenlet(self.world, self.rank)
 
     def mutex(self) -> "VirtualMutex":
@@ -259,6 +270,7 @@ class VirtualFabric(VirtualRank):
 
     @contextmanager
     def subgroup(self, ranks: Sequence[int]) -> Iterator["VirtualFabric | None"]:
+        """Open a fabric over `ranks`; see `base.DivisibleFabric`."""
         world = self.agree(None, lambda _: SubWorld(self.world, ranks))
         part = None
         if self.rank in ranks:
@@ -268,6 +280,7 @@ class VirtualFabric(VirtualRank):
         yield part
 
     def wait_idle(self) -> None:
+        """Wait for all ranks."""
         self.barrier()
 
     def nodes(self) -> list[str]:
@@ -283,6 +296,7 @@ class VirtualFabric(VirtualRank):
 
     @property
     def broken(self) -> bool:
+        """Whether a rank has failed, so that collectives can no longer complete."""
         return self.world.broken
 
     def close(self) -> None:

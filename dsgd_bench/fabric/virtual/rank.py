@@ -64,4 +64,5 @@ class VirtualRank:
         return state.complete_at or 0.0
 
     def barrier(self) -> None:
+        """Wait for all ranks."""
         self.finish_collective(self.enter_collective("barrier", None))

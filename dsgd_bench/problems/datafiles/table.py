@@ -139,6 +139,7 @@ class Table:
 
     @property
     def rows(self) -> int:
+        """Number of rows."""
         label = self.label
         return len(label.codes if isinstance(label, TextColumn) else label.values)
 

@@ -120,6 +120,7 @@ class SpaceToDepthConvolution:
         )
 
     def forward(self, x: Array) -> None:
+        """Compute the output with the weights in the model `x`."""
         self._source.fill()
         self._W[self._weight_indices] = x[self._part]
         self._convolution.forward(self._W)

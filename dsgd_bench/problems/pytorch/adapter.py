@@ -255,6 +255,7 @@ class TorchProblem(ProblemExtras):
         return isinstance(self._task, WorkloadTask) and self._task.sums_loss
 
     def initial(self) -> Array:
+        """Return the initial model, identical on every rank, as a new array."""
         self.release_vectors()  # every phase of a trial begins here
         return self._device.put(self._initial_model)
 
@@ -340,10 +341,12 @@ class TorchProblem(ProblemExtras):
         return isinstance(self._task, WorkloadTask) and self._task.pool is not None
 
     def loaders(self, count: int) -> AbstractContextManager[None]:
+        """Return a context in which `count` loader processes read the samples."""
         self.check_loadable()
         return cast(WorkloadTask, self._task).loaders(count)
 
     def check_loadable(self) -> None:
+        """Raise `ConfigError` if loader processes would give other samples."""
         if PRIVATE_RANDOMNESS in self.caveats:
             raise ConfigError(
                 f"{self._subject} draws from its own random number generator, which "
@@ -352,6 +355,7 @@ class TorchProblem(ProblemExtras):
             )
 
     def load_batch(self, rank: int, step: int, batch_of: BatchSequence) -> None:
+        """Read the batch of an MPI rank's next gradient, and prefetch later ones."""
 
         def plan(ahead: int) -> tuple[Indices, int]:
             return batch_of(step + ahead), step_seed(self._seed, rank, step + ahead)
@@ -369,6 +373,10 @@ class TorchProblem(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the mean gradient over `indices` into `out`; return the mean loss.
+
+        `ready` is called in this thread.
+        """
         with self._context.on_stream(), self._autotuning.for_batch(len(indices)):
             batch = self._training_batch(indices)
             loss = None
@@ -547,11 +555,13 @@ class TorchProblem(ProblemExtras):
         return score
 
     def check_savable(self) -> None:
+        """Raise `ConfigError` if `save_state_dict` cannot work."""
         from dsgd_bench.problems.pytorch import state_dict
 
         state_dict.check_savable(self._module)
 
     def save_state_dict(self, x: Array, path: Path) -> None:
+        """Write the module with the parameters `x`, as evaluated, to safetensors."""
         from dsgd_bench.problems.pytorch import state_dict
 
         if on_gpu(x) != (self._device.kind == "cuda"):

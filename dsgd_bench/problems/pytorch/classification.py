@@ -73,6 +73,7 @@ class TensorSamples:
         return Batch(len(indices), workspace.labels, (workspace.inputs,))
 
     def copy(self, indices: Indices) -> Batch:
+        """Return a batch in new memory."""
         on_device = as_tensor(np.ascontiguousarray(indices)).to(self._context.device)
         return Batch(len(indices), self._labels[on_device], (self._inputs[on_device],))
 

@@ -68,6 +68,7 @@ class SyntheticProblem(ProblemExtras):
         self._is_mixed, self._autotuning = device.precision == "mixed", Autotuning()
 
     def autotune_for(self, batch_sizes: Collection[int]) -> None:
+        """Let cuDNN time its kernels in the first gradient of each of these sizes."""
         self._autotuning.batch_sizes = batch_sizes
 
     @cached_property
@@ -92,6 +93,7 @@ class SyntheticProblem(ProblemExtras):
         return _Network(module, views, backward, placement)
 
     def initial(self) -> Array:
+        """Return the initial model, identical on every rank, as a new array."""
         module, views, _, placement = self._network
         views.clear_cache()
         views.release_gradient()
@@ -111,6 +113,7 @@ class SyntheticProblem(ProblemExtras):
         out: Array,
         ready: ReadyCallback | None = None,
     ) -> float:
+        """Write the gradient of a batch of that size into `out`; return the loss."""
         _, views, backward, placement = self._network
         with placement.context.on_stream(), self._autotuning.for_batch(len(indices)):
             views.bind_gradient(out)

@@ -191,6 +191,7 @@ class WorkloadTask:
         return self._sets[0].prefetched(self.pool, requests)
 
     def forward(self, batch: Batch) -> Any:
+        """Return the model's output."""
         with (
             self._code.running(
                 lambda: f"calling {_describe_call(batch)}", self.input_advice()[1]
@@ -298,6 +299,7 @@ class WorkloadTask:
         return self._code.error(fault, remedy)
 
     def metric_value(self, output: Any, batch: Batch) -> float:
+        """Return the metric of a batch."""
         if self._workload.metric is None:
             return np.nan
         with self._code.running(lambda: "computing the metric"):
@@ -324,6 +326,7 @@ class WorkloadTask:
         return {"loss": losses[0], "logits": output[output[0] is losses[0]]}
 
     def input_advice(self) -> tuple[str, str]:
+        """Return a description of the inputs, and a remedy if the model fails."""
         return "its samples", "fix the error in the model or in its inputs"
 
     def prediction(self, output: Any) -> Any:

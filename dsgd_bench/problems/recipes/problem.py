@@ -199,6 +199,7 @@ class ImageProblem(TorchProblem):
         self.data_bytes = data.train.nbytes + data.validation.nbytes
 
     def autotune_for(self, batch_sizes: Collection[int]) -> None:
+        """Let cuDNN time its kernels in the first gradient of each of these sizes."""
         self._autotuning.batch_sizes = batch_sizes
 
     def _build_task(self, *_: object) -> Task:

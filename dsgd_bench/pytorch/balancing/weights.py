@@ -72,4 +72,5 @@ class GradientWeights:
             scale_tensors(gradients, factor)
 
     def remove(self) -> None:
+        """Remove the hooks."""
         self._hooks.close()

@@ -135,4 +135,5 @@ class BackwardOverlap:
         self._staged.discard()
 
     def remove(self) -> None:
+        """Remove the hooks."""
         self._staged.remove()

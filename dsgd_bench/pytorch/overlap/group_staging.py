@@ -52,6 +52,7 @@ class MemberGradient:
         self._publish()
 
     def remove(self) -> None:
+        """Remove the hooks."""
         self._stager.remove()
 
     def close(self) -> None:

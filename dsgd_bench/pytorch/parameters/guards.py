@@ -114,6 +114,7 @@ class Guards:
             self._backward_hooks.enter_context(handle)
 
     def remove(self) -> None:
+        """Remove all hooks."""
         self._hooks.close()
         self._backward_hooks.close()
 

@@ -185,6 +185,7 @@ class DistributedRun:
 
     @property
     def global_steps(self) -> int:
+        """Steps of all workers together, as far as this rank knows."""
         return self._segment.global_steps
 
     @property
@@ -436,6 +437,7 @@ class DistributedRun:
             )
 
     def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
         self._require_worker()
         if not self._behavior.in_lockstep:
             return has_overflow
@@ -445,6 +447,7 @@ class DistributedRun:
             return any(self._meeting.gather(has_overflow))
 
     def step(self, loss: float) -> None:
+        """Pass the module's gradient to the algorithm, and complete its step."""
         self._require_worker()
         writes = self._stepper.find_writes(is_first=not self.steps)
         self._count_compute()
@@ -498,6 +501,7 @@ class DistributedRun:
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
+        """Give the module the averaged model within this context; collective."""
         self._require_own_model("averaged()")
         mean, buffers = self._pause(Call.AVERAGE).mean or (self._x, {})
         self._view = AveragedView(self._model, mean)
@@ -509,14 +513,17 @@ class DistributedRun:
             self._returned_at = self._fabric.now()
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
         pause = self._pause(Call.EXCHANGE, values=values)
         return [value for vote in pause.votes for value in vote.values]
 
     def save(self) -> RankState:
+        """Return this rank's state; collective."""
         self._require_own_model("state_dict()")
         return cast(RankState, self._pause(Call.SAVE).state)
 
     def gather_states(self) -> States | None:
+        """Return all ranks' states on the first rank that calls this; collective."""
         self._require_own_model("gather_state_dict()")
         return self._pause(Call.GATHER).states
 
@@ -535,10 +542,12 @@ class DistributedRun:
         return {world.get_rank(): own}
 
     def load(self, state: RankState) -> None:
+        """Continue from a saved state; collective."""
         self._require_own_model("load_state_dict()")
         self._pause(Call.LOAD, loaded=state)
 
     def finish(self) -> RankState:
+        """Wait for all ranks, leave the averaged model, and return the last state."""
         self._require_own_model("finish()")
         pause = self._pause(Call.FINISH)
         mean, tensors = pause.mean or (self._x, {})
@@ -552,6 +561,7 @@ class DistributedRun:
         return cast(RankState, pause.state)
 
     def fail(self, error: BaseException) -> None:
+        """Leave this rank's own model in the module, and have the job aborted."""
         world.abort_at_exit(error, self)
         if self._trace:
             self._trace.fail(error)

@@ -138,6 +138,7 @@ class LeaderRun(DistributedRun):
 
     @property
     def global_steps(self) -> int:
+        """Steps of all ranks together, as far as this rank knows."""
         return super().global_steps * self._group.size
 
     def start(self, state: RankState) -> None:
@@ -207,6 +208,7 @@ class LeaderRun(DistributedRun):
             self._group.average(g)
 
     def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
         in_group = self._meet(Call.SCALED_STEP, has_overflow) > 0
         return bool(self._link.leader_count(super().agree_on_overflow(in_group)))
 
@@ -229,12 +231,14 @@ class LeaderRun(DistributedRun):
         self._share()
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
         self._meet(Call.EXCHANGE)
         gathered = super().exchange(*self._group.fabric.gather(*values))
         self._link.leader_value(gathered)
         return gathered
 
     def save(self) -> RankState:
+        """Return this rank's state; collective."""
         self._meet(Call.SAVE)
         state = super().save()
         self._share()
@@ -253,6 +257,7 @@ class LeaderRun(DistributedRun):
         return super()._worker_states(own) | self._members
 
     def load(self, state: RankState) -> None:
+        """Continue from a saved state; collective."""
         self._meet(Call.LOAD)
         super().load(state)
         self._share()
@@ -340,6 +345,7 @@ class MemberRun:
             self._has_met_for_forward = True
 
     def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
         self._meet(Call.SCALED_STEP, has_overflow)
         return bool(self._link.leader_count())
 
@@ -362,6 +368,7 @@ class MemberRun:
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
+        """Give the module the averaged model within this context; collective."""
         self._meet(Call.AVERAGE)
         buffers, self._is_averaged = self._receive_module(), True
         try:
@@ -373,11 +380,13 @@ class MemberRun:
         self._receive()
 
     def exchange(self, value: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
         self._meet(Call.EXCHANGE)
         self._group.fabric.gather(value)
         return cast(list[Contribution], self._link.leader_value())
 
     def save(self) -> RankState:
+        """Return this rank's state; collective."""
         self._meet(Call.SAVE)
         self._receive()
         return RankState(self.steps, self.steps, self._model.snapshot())
@@ -391,11 +400,13 @@ class MemberRun:
         return None
 
     def load(self, state: RankState) -> None:
+        """Continue from a saved state; collective."""
         self._meet(Call.LOAD)
         self._restore(state)
         self._receive()
 
     def finish(self) -> RankState:
+        """Wait for all ranks, leave the averaged model, and return the last state."""
         self._meet(Call.FINISH)
         state = RankState(self.steps, self.steps, self._model.snapshot())
         averaging.assign_tensors(self._model.module, self._receive_module())

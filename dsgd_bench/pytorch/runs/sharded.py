@@ -177,6 +177,7 @@ class ShardedRun(DistributedRun):
             world.warn_once(message)
 
     def agree_on_overflow(self, has_overflow: bool) -> bool:
+        """Return whether any rank that steps together with this one has overflowed."""
         with self._together(Call.SCALED_STEP, has_overflow) as in_group:
             return super().agree_on_overflow(in_group > 0)
 
@@ -233,14 +234,17 @@ class ShardedRun(DistributedRun):
         return state
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
+        """Return the values of all ranks that make this call; collective."""
         with self._together(Call.EXCHANGE):
             return super().exchange(*chain.from_iterable(self._group.gather(values)))
 
     def save(self) -> RankState:
+        """Return this rank's state; collective."""
         with self._together(Call.SAVE):
             return super().save()
 
     def load(self, state: RankState) -> None:
+        """Continue from a saved state; collective."""
         with self._together(Call.LOAD):
             super().load(state)
             if state.model:

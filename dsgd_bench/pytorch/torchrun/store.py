@@ -45,6 +45,7 @@ class StoreClient:
         return int(struct.unpack("=q", self._receive(8))[0])
 
     def close(self) -> None:
+        """Close the connection."""
         self._socket.close()
 
     def _receive(self, size: int) -> bytes:

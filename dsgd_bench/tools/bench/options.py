@@ -76,6 +76,7 @@ class BenchmarkParser(argparse.ArgumentParser):
         add_sampling_options(self, iterations=iterations, warm_up=warm_up)
 
     def add_ranks(self, default: int, description: str = "number of ranks") -> None:
+        """Add ``-n``, the number of ranks."""
         self.add_argument(
             "-n",
             dest="ranks",

@@ -133,6 +133,7 @@ class Tuner:
 
     @property
     def first_seed(self) -> int:
+        """The first seed of the search."""
         return FIRST_SEARCH_SEED + SEEDS_PER_SEARCH * self.options.seed
 
     def open_log(self, stand_in: Trial) -> RunLog[RunResult]:

@@ -81,6 +81,7 @@ class GroupCpuMeter:
         self._group, self._meter = group, RankMeter(group.gather_world)
 
     def start(self) -> None:
+        """Start measuring."""
         if self._group.index == 0:
             self._group.exchange(Command.START_METER)
         self._meter.start()

@@ -50,6 +50,7 @@ class WorkerLayout(NamedTuple):
 
     @property
     def ranks(self) -> int:
+        """Number of ranks."""
         return self.workers * self.ranks_per_worker
 
     @property
