@@ -8,6 +8,7 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench import problems
 from dsgd_bench.analysis import labels
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.config.shipped import PLUGIN_TEMPLATES, studies
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems import PROBLEMS
@@ -194,4 +195,4 @@ def test_smoke_ranks_every_algorithm_and_balancing_keeps_up(ranks, tmp_path):
     )
     assert runs["allreduce"].times.steps_per_rank == (150,) * ranks
     balanced = runs["allreduce-balanced"].target.seconds
-    assert balanced < 1.3 * study.verdicts[0].seconds
+    assert balanced < 1.3 * median_seconds(study.verdicts[0].fastest)
