@@ -135,11 +135,6 @@ class Balancer:
     ----------
     state : array of float64
         Everything that has been learned. Overwrite it in place to resume.
-
-    Raises
-    ------
-    ConfigError
-        If the limits cannot hold `total` samples.
     """
 
     def __init__(

@@ -32,12 +32,6 @@ class LinkGraph:
     ports : list of (str, float)
         For each NIC of the nodes in use, the switch that it connects to and the link's
         bandwidth in bit/s.
-
-    Raises
-    ------
-    ConfigError
-        If a line is malformed or duplicated, a node does not have one link per NIC, or
-        the nodes are not all connected.
     """
 
     def __init__(self, network: NetworkSpec, ranks: int) -> None:

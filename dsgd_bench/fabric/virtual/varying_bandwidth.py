@@ -47,11 +47,6 @@ class RecordedBandwidths:
     ----------
     lines : sequence of str
         Entries of the form "seconds,node,rate".
-
-    Raises
-    ------
-    ConfigError
-        If a line is malformed.
     """
 
     def __init__(self, lines: Sequence[str]) -> None:
