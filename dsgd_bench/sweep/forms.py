@@ -9,6 +9,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.analysis.probe_timing import Timing
 from dsgd_bench.config.cells import form_choice
 from dsgd_bench.config.cells.forms import without_sixteen_bits
 from dsgd_bench.io.omission_reason import OmissionReason
@@ -44,8 +45,8 @@ class Form:
         `Experiment.identify_condition` of its candidate, before the pilot's values.
     is_required : bool
         Whether its family trains whatever the prediction is.
-    has_disturbed_probe : bool
-        Whether other processes have delayed the probe from which `pace` follows.
+    timing : Timing or None
+        The probe from which `pace` follows, whose steps had `probed_count` gradients.
     """
 
     trial: Trial
@@ -57,7 +58,8 @@ class Form:
     exposed_ratio: float = 0.0
     condition: Hashable = None
     is_required: bool = False
-    has_disturbed_probe: bool = False
+    timing: Timing | None = None
+    probed_count: int = 1
 
     @property
     def seconds(self) -> float:
@@ -68,6 +70,11 @@ class Form:
     def accumulation(self) -> int:
         """The number of gradients in a step."""
         return self.trial.compute.accumulation
+
+    @property
+    def has_disturbed_probe(self) -> bool:
+        """Whether other processes have delayed its probe."""
+        return self.timing is not None and self.timing.is_disturbed
 
     @property
     def has_open_rate(self) -> bool:

@@ -6,7 +6,7 @@ until it is one that was measured. All slowdowns, targets and seeds share a prob
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
 from msgspec import structs
@@ -75,7 +75,34 @@ def predict_forms(
     for forms, omitted in (yield from together(stages)):
         probed.forms.extend(forms)
         probed.omitted.extend(omitted)
+    measured = [form for form in probed.forms if form.trial.compute.mode == "measured"]
+    for forms in group_by(measured, _identify_gradient):
+        _share_gradient_time(forms)
     return probed
+
+
+def _identify_gradient(form: Form) -> Hashable:
+    return form.condition, form.trial.rank_batch, form.trial.ranks_per_worker
+
+
+def _share_gradient_time(forms: Sequence[Form]) -> None:
+    """Predict forms that compute the same gradients with the shortest probed one.
+
+    The rest of a longer one is noise, or communication on the same core. Neither grows
+    with the accumulation, so it counts once per step.
+    """
+    probes = [(form, form.timing) for form in forms if form.timing]
+    shortest = min(timing.gradient / form.probed_count for form, timing in probes)
+    for form, timing in probes:
+        gradient = shortest * form.probed_count
+        update = timing.update + timing.gradient - gradient
+        shared = timing._replace(gradient=gradient, update=update)
+        form.pace = _predict_pace(form.trial, shared, form.probed_count)
+
+
+def _predict_pace(trial: Trial, timing: Timing, probed_count: int) -> float:
+    step_samples = priors.count_workers(trial) * trial.mean_step_batch
+    return predict_step(trial, timing, probed_count) / step_samples
 
 
 def _with_written_budget(family: Sequence[Trial]) -> Sequence[Trial]:
@@ -193,7 +220,6 @@ def _predict(
         protocol = protocols.find_for(trial) if trial.protocol else None
         samples = form_choice.predict_samples(linked, protocol) * timing.epoch_samples
 
-    step_samples = priors.count_workers(trial) * trial.mean_step_batch
     transfer_ratio, exposed_ratio = None, 0.0
     unit = search_fit.count_transfers(trial) * gradient
     if timing.all_reduce and gradient:
@@ -206,14 +232,15 @@ def _predict(
     return Form(
         trial,
         family,
-        pace=predict_step(trial, timing, probed_count) / step_samples,
+        pace=_predict_pace(trial, timing, probed_count),
         samples=samples,
         max_samples=max_samples,
         transfer_ratio=transfer_ratio,
         exposed_ratio=exposed_ratio,
         condition=condition,
         is_required=_is_required(trial, experiment),
-        has_disturbed_probe=timing.is_disturbed,
+        timing=timing,
+        probed_count=probed_count,
     )
 
 

@@ -234,8 +234,10 @@ class Race:
         others = []
         # A leader that cannot reach the target has refuted its prediction.
         has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
+        # It may also owe its place to a lucky probe, so its measured speed counts.
+        expected = form.samples * max(form.pace, self._paces.get(form, 0.0))
         for other in list_best_of_families(side.forms):
-            is_close = other.seconds <= CLOSE_FACTOR * form.seconds < math.inf
+            is_close = other.seconds <= CLOSE_FACTOR * expected < math.inf
             may_win = is_close or has_lost or other.is_required
             if other.family != form.family and may_win:
                 others.append(other)

@@ -245,3 +245,22 @@ def test_dasgd_gets_the_search_for_the_measured_links():
         (form,) = (form for form in forms if not form.is_all_reduce)
         rates.append(form.trial.optimizer.lr / (1 - form.trial.optimizer.momentum))
     assert rates[0] > 2 * rates[1]
+
+
+@pytest.mark.parametrize(("mode", "repeats"), [("measured", False), ("emulated", True)])
+def test_the_excess_of_a_measured_gradient_counts_once_per_step(mode, repeats):
+    excess = 0.002
+
+    def alter(_, trial, run):
+        if name_row(trial) != "sgp":
+            return run
+        step, gradient = run.timing.step + excess, run.timing.gradient + excess
+        return Run(timing=run.timing._replace(step=step, gradient=gradient))
+
+    changes = {"compute.mode": mode, "axes.slowdowns": ["1Gbit"]}
+    forms = predict(changes, Model(alter=alter))
+    (form,) = [
+        x for x in forms if x.trial.algorithm.kind == "osgp" and x.accumulation == 4
+    ]
+    expected = 4 * GRADIENT_SECONDS + (4 if repeats else 1) * excess
+    assert form.pace * count_batch(form.trial) == pytest.approx(expected, rel=0.01)

@@ -386,3 +386,11 @@ def test_a_leader_that_stalls_on_some_seeds_gives_way_to_a_lower_rate():
     leaders = list_leaders(model.answer(), "allreduce")
     assert len(leaders) >= 4
     assert not any(map(stalls, leaders))
+
+
+def test_a_leader_that_is_slower_than_its_probe_gets_further_challengers():
+    def slow_down(run):
+        return run._replace(seconds=3 * run.seconds, pace=3 * run.pace)
+
+    model = Model(transfers={"sgp": 0.004}, alter=alter_race("adpsgd", slow_down))
+    assert len(list_leaders(model.answer(TWO_RIVALS), "sgp")) == 4

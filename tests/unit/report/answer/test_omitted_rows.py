@@ -6,6 +6,7 @@ from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.metrics.disturbance import Disturbance
+from dsgd_bench.analysis.probe_timing import Timing
 from dsgd_bench.config import read_study
 from dsgd_bench.io.omission_reason import NO_PREDICTION
 from dsgd_bench.sweep.forms import Form
@@ -78,6 +79,7 @@ def test_a_disturbed_probe_predicts_no_throughput():
     best = Form(trial, "best", pace=1.0, samples=1.0)
     form = Form(trial, "other", pace=0.5, samples=4.0)
     assert explain_omission(form, best).trial.cell.throughput == 2.0
-    omitted = explain_omission(replace(form, has_disturbed_probe=True), best)
+    disturbed = Timing(1.0, 0.5, 0.0, None, is_disturbed=True)
+    omitted = explain_omission(replace(form, timing=disturbed), best)
     assert not omitted.trial.cell.throughput
     assert omitted.reason.endswith("the machine disturbed the probes")
