@@ -504,7 +504,13 @@ def placeholder_algorithm(name: str) -> Algorithm:
 
 
 def from_plugin(name: str, plugin: Any) -> Algorithm:
-    """Return a plug-in algorithm as an `Algorithm` with the given name."""
+    """Return a plug-in algorithm as an `Algorithm` with the given name.
+
+    Raises
+    ------
+    ConfigError
+        If `plugin` is neither an `Algorithm` nor a generator function.
+    """
     if isinstance(plugin, Algorithm):
         return replace(plugin, name=name, declared_name=plugin.name)
     if not inspect.isgeneratorfunction(plugin):

@@ -78,6 +78,11 @@ def figure_factories(
 
     The key is the figure's kind, such as ``"loss"``, or its file name without the
     extension if there are several figures of that kind.
+
+    Raises
+    ------
+    ConfigError
+        If matplotlib is not installed.
     """
     try:
         from dsgd_bench.report.figures import registry

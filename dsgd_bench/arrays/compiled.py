@@ -78,7 +78,13 @@ def current_path() -> str:
 
 
 def select_path(path: str) -> None:
-    """Use the kernel path `path` in all threads of this process."""
+    """Use the kernel path `path` in all threads of this process.
+
+    Raises
+    ------
+    ConfigError
+        If `path` is not one of `available_paths`.
+    """
     global _path  # noqa: PLW0603 (mirrors the state of the extension)
     if path not in available_paths():
         missing = " (the C extension is not installed)" if load_error() else ""

@@ -118,6 +118,8 @@ class ConvKernels:
     ----------
     lookup : callable
         Returns the compiled kernel for a C++ name expression.
+    kernels : Kernels
+        Provides the sum over rows and the scratch memory for partial sums.
     """
 
     def __init__(

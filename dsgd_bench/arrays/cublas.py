@@ -79,7 +79,13 @@ class Cublas:
 
 
 def find_loaded_library(name: str, maps: Path = MEMORY_MAPS) -> str:
-    """Return the path of a loaded shared library whose file name starts with `name`."""
+    """Return the path of a loaded shared library whose file name starts with `name`.
+
+    Raises
+    ------
+    ConfigError
+        If this process has not loaded such a library.
+    """
     if paths := list_loaded_libraries(name, maps):
         return paths[0]
     raise ConfigError(

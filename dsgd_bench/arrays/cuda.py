@@ -522,7 +522,13 @@ class CaptureError(Exception):
 
 
 def capture_graph(work: Callable[[], None]) -> Any:
-    """Capture the GPU operations of `work` in a CUDA graph, without running them."""
+    """Capture the GPU operations of `work` in a CUDA graph, without running them.
+
+    Raises
+    ------
+    CaptureError
+        If an operation does not support stream capture.
+    """
     stream = cupy.cuda.get_current_stream()
     capture_errors = (
         NotImplementedError,

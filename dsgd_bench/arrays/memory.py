@@ -116,6 +116,11 @@ class MappedHostMemory:
     ----------
     view : array
         CuPy view of the same memory.
+
+    Raises
+    ------
+    GpuError
+        If the memory cannot be page-locked, or only a part of it is registered.
     """
 
     def __init__(self, memory: NDArray[Any]) -> None:

@@ -67,13 +67,25 @@ class JobRecord(Struct, frozen=True):
 
 
 def read_records(jobs: Path) -> dict[Path, JobRecord]:
-    """Return the job records in the folder `jobs`, keyed by folder, oldest first."""
+    """Return the job records in the folder `jobs`, keyed by folder, oldest first.
+
+    Raises
+    ------
+    TraceError
+        If one of them is damaged.
+    """
     paths = sorted(jobs.glob(f"*/{RECORD_FILE}"))
     return {path.parent: read_record(path.parent) for path in paths}
 
 
 def read_record(folder: Path) -> JobRecord:
-    """Return the record in the folder of a job."""
+    """Return the record in the folder of a job.
+
+    Raises
+    ------
+    TraceError
+        If it is damaged.
+    """
     path = folder / RECORD_FILE
     try:
         return msgspec.json.decode(files.read_bytes(path), type=JobRecord)
@@ -87,12 +99,24 @@ def read_record(folder: Path) -> JobRecord:
 
 
 def read_job_trials(folder: Path) -> dict[str, str]:
-    """Return the trials of a job, as a mapping from id to description."""
+    """Return the trials of a job, as a mapping from id to description.
+
+    Raises
+    ------
+    TraceError
+        If the list of trials is missing or unreadable.
+    """
     return read_trial_list(folder / TRIALS_FILE)
 
 
 def read_trial_list(path: Path) -> dict[str, str]:
-    """Read a list of trials, in which each line has an id and a description."""
+    """Read a list of trials, in which each line has an id and a description.
+
+    Raises
+    ------
+    TraceError
+        If it cannot be read.
+    """
     try:
         lines = files.read_text(path).splitlines()
     except OSError as error:

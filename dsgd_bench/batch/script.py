@@ -39,7 +39,13 @@ _RUN_COMMAND = re.compile(
 
 
 def render_template(template: Path, variables: Mapping[str, Any]) -> str:
-    """Render a template with `variables` and return the script."""
+    """Render a template with `variables` and return the script.
+
+    Raises
+    ------
+    ConfigError
+        If the template has an error, or a value cannot be written into a script.
+    """
     import jinja2  # slow to import, and every run reads the names above
 
     environment = jinja2.Environment(
@@ -68,6 +74,11 @@ def replace_command(
 
     The command gets the further environment variables `exports`. The rendered text is
     edited, because sites keep their own copies of the templates.
+
+    Raises
+    ------
+    ConfigError
+        If the script does not run dsgd-bench, or a word cannot be written into it.
     """
     arguments = " ".join(map(shell_quote, words))
     lines = "".join(f"export {k}={shell_quote(v)}\n" for k, v in exports.items())
@@ -124,7 +135,13 @@ def unique_name(submission: Submission, group: TrialGroup) -> str:
 
 
 def shell_quote(value: Any) -> Markup:
-    """Return a value quoted as a single shell word."""
+    """Return a value quoted as a single shell word.
+
+    Raises
+    ------
+    ConfigError
+        If the value has line breaks or unprintable characters.
+    """
     if isinstance(value, Markup):
         return value
     text = str(value)

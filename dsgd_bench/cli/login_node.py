@@ -28,7 +28,13 @@ def check_duration(
     work: str,
     seconds: float | None,
 ) -> None:
-    """Leave `work` of many or unknown `seconds` to a job, in a submission to Slurm."""
+    """Leave `work` of many or unknown `seconds` to a job, in a submission to Slurm.
+
+    Raises
+    ------
+    JobDueError
+        With the ranks of one node, or of the largest trial if searches run on MPI.
+    """
     slurm, words = machine.slurm, getattr(arguments, "command_words", ())
     is_in_job = job_env.job_variables() is not job_env.NO_JOB
     if slurm is None or "submit" not in words[:1] or is_in_job:

@@ -10,7 +10,13 @@ SWEEP_SIZES = {"small": "sweep", "large": "sweep-large"}
 
 
 def select_sweep_size(arguments: argparse.Namespace) -> None:
-    """Point `arguments` at the study that ``sweep --size NAME`` stands for."""
+    """Point `arguments` at the study that ``sweep --size NAME`` stands for.
+
+    Raises
+    ------
+    ConfigError
+        If the sweep has no such size, or the simulator cannot run it.
+    """
     from dsgd_bench.config import shipped
 
     if arguments.size is None:

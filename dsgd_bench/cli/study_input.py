@@ -29,6 +29,11 @@ def read_study_and_machine(
     Inside an MPI job, `node_sizes` is the number of ranks on each of its nodes. With
     `warn`, the `short_budget_warnings` are printed. With `fit_job`, sizes that exceed
     the enclosing job are skipped.
+
+    Raises
+    ------
+    ConfigError
+        If either is invalid.
     """
     from dsgd_bench import config
     from dsgd_bench.config import env_sweep

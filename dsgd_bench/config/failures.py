@@ -17,6 +17,11 @@ def build_spec(table: dict[str, Any], values: dict[str, Any]) -> FailuresSpec:
 
     The point of a sweep at which nothing fails is a trial without the table, and the
     spelling of an event does not change a trial's id.
+
+    Raises
+    ------
+    ConfigError
+        If the table gives neither a rate nor events, or an event is malformed.
     """
     if table and not {"mean_seconds", "events"} & table.keys():
         raise ConfigError(

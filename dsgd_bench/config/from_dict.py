@@ -12,6 +12,11 @@ def to_tables(source: Mapping[str, Any]) -> dict[str, Any]:
     """Return nested dictionaries with the types that a TOML file would produce.
 
     Values with no TOML equivalent are left unchanged, to be rejected during validation.
+
+    Raises
+    ------
+    ConfigError
+        If a key is not a string, or the tables are nested too deeply.
     """
     try:
         table: dict[str, Any] = to_builtins(source)
@@ -23,7 +28,13 @@ def to_tables(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def check_name(name: object) -> None:
-    """Check that a study name can be used as a directory name."""
+    """Check that a study name can be used as a directory name.
+
+    Raises
+    ------
+    ConfigError
+        If the name is not a string, consists only of dots, or contains "/" or NUL.
+    """
     if not isinstance(name, str) or not name.strip(".") or set(name) & set("/\0"):
         raise ConfigError(
             f"the study name {format_value(name)} cannot be used for its results "
@@ -32,7 +43,13 @@ def check_name(name: object) -> None:
 
 
 def to_builtins(value: Any) -> Any:
-    """Convert NumPy values, tuples and ranges to built-in numbers and lists."""
+    """Convert NumPy values, tuples and ranges to built-in numbers and lists.
+
+    Raises
+    ------
+    ConfigError
+        If a key of a table is not a string.
+    """
     if isinstance(value, Mapping):
         for key in value:
             if not isinstance(key, str):

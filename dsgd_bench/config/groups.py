@@ -20,6 +20,11 @@ def group_size(value: Any, ranks: int, node_sizes: Sequence[int], key: str) -> i
     ----------
     node_sizes : sequence of int
         Ranks on each node; if empty, all ranks are on one node.
+
+    Raises
+    ------
+    ConfigError
+        If the value is invalid, or does not divide the ranks into equal groups.
     """
     if isinstance(value, str) and value != NODE:
         raise ConfigError(

@@ -106,6 +106,11 @@ def network_for(trial: Trial, profile: str | None, group_ranks: int) -> NetworkS
 
     A preset that describes only the links between nodes gets nodes of `group_ranks`
     ranks, so that each group fits on one, or the nodes that the trial asks for.
+
+    Raises
+    ------
+    ConfigError
+        See `resolve_network`.
     """
     name = profile or DEFAULT_PRESET
     network = resolve_network(name, trial.mpi_ranks)
@@ -116,7 +121,13 @@ def network_for(trial: Trial, profile: str | None, group_ranks: int) -> NetworkS
 
 
 def node_sizes_of(profile: str | None) -> tuple[int, ...]:
-    """Return a network's ranks per node; empty if a preset describes only links."""
+    """Return a network's ranks per node; empty if a preset describes only links.
+
+    Raises
+    ------
+    ConfigError
+        See `resolve_network`.
+    """
     name = profile or DEFAULT_PRESET
     size = resolve_network(name, 1).ranks_per_node
     return () if name in PRESETS and size == 1 else (size,)
@@ -165,6 +176,11 @@ def with_simulated_network(
         Seed of the scheduler; different seeds give different interleavings.
     node : NodeChanges, optional
         Changes to the network's nodes. The study must have been read for their size.
+
+    Raises
+    ------
+    ConfigError
+        If a trial cannot be simulated, or the network cannot be built.
     """
     study = benchmark_targets.with_simulated_gradients(study)
     if not has_network(study):
@@ -208,7 +224,13 @@ def with_simulated_network(
 
 
 def with_cpu_cost(study: Study, profile: str | None) -> Study:
-    """Return a simulated study with the profile's measured CPU cost of transfers."""
+    """Return a simulated study with the profile's measured CPU cost of transfers.
+
+    Raises
+    ------
+    ConfigError
+        If `profile` is not a machine profile that contains this measurement.
+    """
     from dsgd_bench.spec import machine_profile
 
     sharing = None
@@ -226,7 +248,13 @@ def with_cpu_cost(study: Study, profile: str | None) -> Study:
 
 
 def with_networks(study: Study, network: Callable[[Trial], NetworkSpec]) -> Study:
-    """Return the study with each trial simulated over ``network(trial)``."""
+    """Return the study with each trial simulated over ``network(trial)``.
+
+    Raises
+    ------
+    ConfigError
+        If a trial cannot be simulated over its network.
+    """
 
     def changed(trial: Trial) -> Trial:
         trial = structs.replace(trial, network=network(trial), env={}, nodes=0)

@@ -112,7 +112,13 @@ def worker_ranks(tables: Table) -> int:
 
 
 def check_size_keys(study_table: Table) -> None:
-    """Check that the size of a study is given either in ranks or in nodes."""
+    """Check that the size of a study is given either in ranks or in nodes.
+
+    Raises
+    ------
+    ConfigError
+        If the table has neither key or both, or its ranks are a word other than `ALL`.
+    """
     ranks = study_table.get("ranks")
     if ranks is None and "nodes" not in study_table:
         raise ConfigError(

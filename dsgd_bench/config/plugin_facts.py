@@ -56,7 +56,13 @@ def has_graph_file(spec: AlgorithmSpec) -> bool:
 
 
 def evaluate_plugin_facts(trial: Trial) -> PluginFacts | None:
-    """Run the trial's plug-ins and return their facts; None if it needs none."""
+    """Run the trial's plug-ins and return their facts; None if it needs none.
+
+    Raises
+    ------
+    ConfigError
+        If a fact raises an exception or has an impossible value.
+    """
     tables = {}
     try:
         if algorithm_plugins(trial.algorithm) or has_graph_file(trial.algorithm):

@@ -51,7 +51,13 @@ def check_max_batch(max_batch: float | None, ranks: int, batch: int) -> None:
 
 
 def read_changes(changes: Sequence[str] | Mapping[str, Any]) -> ReportSettings:
-    """Return the settings of overrides in the forms that `read_study` accepts."""
+    """Return the settings of overrides in the forms that `read_study` accepts.
+
+    Raises
+    ------
+    ConfigError
+        If a value is invalid, or a key affects the trials themselves.
+    """
     settings = {}
     for path, value in sweep.leaves(sweep.override({}, changes)):
         if (key := ".".join(path)) not in KEYS:

@@ -62,6 +62,11 @@ def override(
     list need brackets: ``study.ranks=2,4``. Overrides can also be a mapping from dotted
     names to values: ``{"optimizer.lr": [0.1, 0.2]}``.
     Each override passes through `convert`, as nested tables, before it is merged.
+
+    Raises
+    ------
+    ConfigError
+        If a change is not a TOML assignment.
     """
     if isinstance(changes, Mapping):
         for name, value in from_dict.to_tables(changes).items():
@@ -126,6 +131,11 @@ def check_count(trials: int, sources: str) -> None:
     ----------
     sources : str
         The keys or tables that produce them, for the error message.
+
+    Raises
+    ------
+    ConfigError
+        If there are more than `MAX_TRIALS`.
     """
     if trials > MAX_TRIALS:
         count = f"{trials:,}" if trials < 10**15 else "more than 10^15"
@@ -147,6 +157,11 @@ def axes(
     is_list : callable
         Given a path and the table, returns whether the key has a list type. For such a
         key a list is a single value, and only a list of lists is swept.
+
+    Raises
+    ------
+    ConfigError
+        If a swept list is empty.
     """
     swept = {}
     for path, value in leaves(table):
@@ -166,7 +181,13 @@ def is_swept(value: Any, takes_list: bool) -> bool:
 
 
 def check_zips(groups: Sequence[Sequence[KeyPath]], swept: set[KeyPath]) -> None:
-    """Check that every zipped key is swept and is zipped only once."""
+    """Check that every zipped key is swept and is zipped only once.
+
+    Raises
+    ------
+    ConfigError
+        If a key is not swept or is listed twice. The message names the key.
+    """
     names = [path for group in groups for path in group]
     for path in names:
         if path not in swept:
@@ -192,6 +213,11 @@ def dimensions(
         The `axes` of a table.
     groups : sequence of sequences of paths
         Groups of zipped keys. Keys that are not swept in this table are ignored.
+
+    Raises
+    ------
+    ConfigError
+        If zipped keys have different numbers of values.
     """
     zipped = [[path for path in group if path in swept] for group in groups]
     single = [[path] for path in swept if not any(path in group for group in zipped)]

@@ -31,6 +31,11 @@ def resolve(value: str, folder: Path | None, key: str) -> str | list[str]:
         The folder of the study, where a relative path is looked up first.
     key : str
         The dotted study key; it ends in a key of `LAYOUTS`.
+
+    Raises
+    ------
+    ConfigError
+        If the file is not a valid table, or the row has a Unix timestamp.
     """
     table, name = key.split(".")[-2:]
     layout = LAYOUTS[table, name]

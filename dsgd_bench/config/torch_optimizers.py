@@ -46,7 +46,13 @@ def option_type(key: str) -> Any:
 
 
 def check(trial: Trial) -> None:
-    """Reject a PyTorch optimizer or scheduler that the rest of the trial rules out."""
+    """Reject a PyTorch optimizer or scheduler that the rest of the trial rules out.
+
+    Raises
+    ------
+    ConfigError
+        If a key is misplaced, or the algorithm cannot use the optimizer.
+    """
     spec = trial.optimizer
     if not spec.uses_torch:
         if spec.schedule.uses_torch:

@@ -39,6 +39,12 @@ def apply(
 
     `written` has the tables before the `overrides`. `list_trials` returns a trial for
     each problem of a [problem] table.
+
+    Raises
+    ------
+    ConfigError
+        If a sweep has no batch or cannot build its workload, or if swept workloads
+        give different values.
     """
     entries = as_list(tables.get("problem"))
     if not any(map(names_workload, entries)):

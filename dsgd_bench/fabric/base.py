@@ -421,7 +421,13 @@ class CollectiveResource:
 
 
 def check_vector(x: NDArray[Any]) -> None:
-    """Reject arrays whose layout or dtype MPI would misinterpret."""
+    """Reject arrays whose layout or dtype MPI would misinterpret.
+
+    Raises
+    ------
+    TypeError
+        If `x` is not one contiguous vector of float32 or float64.
+    """
     if x.ndim != 1 or not x.flags.c_contiguous or x.dtype not in (np.float32, float):
         raise TypeError(
             "a model must be one contiguous vector of float32 or float64, but this "

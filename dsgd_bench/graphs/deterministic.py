@@ -37,7 +37,13 @@ def circulant(size: int, *phases: Iterable[int]) -> Graph:
 
 
 def parse_integer(text: str, argument: str) -> int:
-    """Parse a non-negative integer; `argument` names it in the error message."""
+    """Parse a non-negative integer; `argument` names it in the error message.
+
+    Raises
+    ------
+    ConfigError
+        If `text` is not such an integer, or has more than `MAX_DIGITS` digits.
+    """
     if not (text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS):
         raise ConfigError(
             f"has {argument} '{text[:40]}': use a non-negative integer of at most "
@@ -47,7 +53,13 @@ def parse_integer(text: str, argument: str) -> int:
 
 
 def check_edge_count(edges: int, size: int, limit: int = MAX_EDGES) -> None:
-    """Check the number of edges of a graph before building it."""
+    """Check the number of edges of a graph before building it.
+
+    Raises
+    ------
+    ConfigError
+        If `edges` exceeds `limit`.
+    """
     if edges > limit:
         raise ConfigError(
             f"has about {edges:,} edges over {size} ranks, and the limit is {limit:,}: "
@@ -65,6 +77,11 @@ def torus(size: int, shape: str = "") -> Graph:
 
     The shape is written like 2x4. By default the grid is as square as possible; for a
     prime number of ranks it has a single row and is therefore a ring.
+
+    Raises
+    ------
+    ConfigError
+        If the shape is malformed or does not match the number of ranks.
     """
     rows = max(r for r in range(1, isqrt(size) + 1) if size % r == 0)
     columns = size // rows
@@ -89,7 +106,13 @@ def torus(size: int, shape: str = "") -> Graph:
 
 
 def hypercube(size: int) -> Graph:
-    """Ranks are connected if their indices differ in exactly one bit."""
+    """Ranks are connected if their indices differ in exactly one bit.
+
+    Raises
+    ------
+    ConfigError
+        If `size` is not a power of two.
+    """
     if size & (size - 1):
         below = 1 << (size.bit_length() - 1)
         raise ConfigError(
@@ -125,6 +148,11 @@ def one_peer_exponential(size: int, peers: str = "1") -> Graph:
     With p peers, step i of the period uses the offsets ``j (p + 1)**i``, j = 1 ... p
     (M. Assran, N. Loizou, N. Ballas and M. Rabbat, ICML 2019, arXiv:1811.10792). If the
     number of ranks is a power of p + 1, one period computes the exact average.
+
+    Raises
+    ------
+    ConfigError
+        If `peers` is not a positive integer.
     """
     p = parse_integer(peers, "peers")
     if not p:

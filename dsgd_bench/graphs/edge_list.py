@@ -177,6 +177,11 @@ def _implies_undirected(edge_list: _EdgeList, edges: Sequence[InputRow]) -> bool
 
     networkx lists each undirected edge once, oriented so that the result is acyclic. A
     valid directed graph is strongly connected and therefore never acyclic.
+
+    Raises
+    ------
+    ConfigError
+        If the edges are acyclic but the file is not in networkx's default format.
     """
     incoming = [0] * len(edge_list.rows)
     for edge in edges:

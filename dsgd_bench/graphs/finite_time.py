@@ -43,6 +43,11 @@ def one_peer_exact(size: int, peers: str = "1") -> Graph:
     """At most one peer per rank and step; one cycle gives the exact average.
 
     With `peers` = p, each rank exchanges with up to p others in each step.
+
+    Raises
+    ------
+    ConfigError
+        If `peers` is not a positive integer.
     """
     p = min(parse_integer(peers, "peers"), max(1, size - 1))
     if not p:

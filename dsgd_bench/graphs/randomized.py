@@ -43,6 +43,11 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
     Sampling uses the switch chain. Starting from a circulant graph, it repeatedly
     replaces edges (a, b), (c, d) with (a, d), (c, b), unless that creates a self-loop
     or a duplicate edge, until the graph is well mixed and connected.
+
+    Raises
+    ------
+    ConfigError
+        If no connected graph of that degree exists over `size` ranks.
     """
     d = parse_integer(degree, "degree")
     if size == 1:
@@ -78,7 +83,13 @@ def random_regular(size: int, degree: str, seed: str = "0") -> Graph:
 
 
 def one_peer_random(size: int, steps: str = "16", seed: str = "0") -> Graph:
-    """Random pairs in each step of a cycle; with an odd count, one rank idles."""
+    """Random pairs in each step of a cycle; with an odd count, one rank idles.
+
+    Raises
+    ------
+    ConfigError
+        If `steps` matchings do not connect all ranks.
+    """
     length = parse_integer(steps, "steps")
     check_edge_count(length * size, size)
     rng = generator(parse_integer(seed, "seed"), "graph one-peer-random", step=size)
@@ -106,6 +117,11 @@ def epidemic(size: int, peers: str = "1", steps: str = "16", seed: str = "0") ->
 
     This is the uncoordinated variant of Epidemic Learning (M. de Vos et al., NeurIPS
     2023, arXiv:2310.01972), repeated with a period of `steps`. In-degrees are random.
+
+    Raises
+    ------
+    ConfigError
+        If `peers` is 0, or `steps` phases do not connect all ranks.
     """
     length = parse_integer(steps, "steps")
     p = min(parse_integer(peers, "peers"), max(1, size - 1))
@@ -146,6 +162,11 @@ def erdos_renyi(size: int, probability: str, seed: str = "0") -> Graph:
     """Each possible edge is present with a given probability; connected.
 
     The Erdos-Renyi graph is resampled until it is connected.
+
+    Raises
+    ------
+    ConfigError
+        If the probability is invalid, or too low to give a connected graph.
     """
     try:
         p = float(probability)

@@ -30,11 +30,23 @@ class Cgroup(Struct, frozen=True):
         return f"{status.st_dev}:{status.st_ino}"
 
     def read_integer(self, name: str) -> int:
-        """Return the integer in one of the cgroup's files."""
+        """Return the integer in one of the cgroup's files.
+
+        Raises
+        ------
+        OSError, ValueError
+            If the file is missing or does not hold an integer, such as ``max``.
+        """
         return int((self.folder / name).read_text(encoding="utf-8"))
 
     def read_table(self, name: str) -> dict[str, int]:
-        """Return the name-value pairs in one of the cgroup's files."""
+        """Return the name-value pairs in one of the cgroup's files.
+
+        Raises
+        ------
+        OSError, ValueError
+            If the file is missing or malformed.
+        """
         fields = (self.folder / name).read_text(encoding="utf-8").split()
         return dict(zip(fields[::2], map(int, fields[1::2]), strict=True))
 

@@ -90,6 +90,12 @@ def read_integer(name: str, variables: Mapping[str, str] | None = None) -> int |
 
     An empty variable counts as unset, because scripts often clear variables that way.
     All integers from the environment should be read through this function.
+
+    Raises
+    ------
+    ConfigError
+        If the value is not a non-negative integer, or is below its minimum in
+        `MINIMUM_VALUES`.
     """
     text = (os.environ if variables is None else variables).get(name, "")
     if not text:
@@ -110,13 +116,25 @@ def quote_value(text: str) -> str:
 
 
 def check_integer_variables() -> None:
-    """Validate the integer variables of launchers and batch systems before use."""
+    """Validate the integer variables of launchers and batch systems before use.
+
+    Raises
+    ------
+    ConfigError
+        If a variable is invalid; see `read_integer`.
+    """
     for name in INTEGER_VARIABLES:
         read_integer(name)
 
 
 def is_rank() -> bool:
-    """Return whether a launcher has started this process as a rank of an MPI job."""
+    """Return whether a launcher has started this process as a rank of an MPI job.
+
+    Raises
+    ------
+    ConfigError
+        If a variable is invalid; see `read_integer`.
+    """
     variables = _launcher_variables()
     if any(variables.get(name) for name in WORLD_SIZE_VARIABLES):
         return launcher_world_size() is not None
@@ -137,6 +155,11 @@ def launcher_world_size() -> int | None:
 
     A single-task step of a batch job does not count as an MPI job, and neither does an
     interactive shell.
+
+    Raises
+    ------
+    ConfigError
+        If a variable is invalid; see `read_integer`.
     """
     in_batch_job = any(
         os.environ.get(system.job)
@@ -153,7 +176,13 @@ def launcher_world_size() -> int | None:
 
 
 def launcher_rank() -> int | None:
-    """Return this process's rank as reported by the launcher; None if not reported."""
+    """Return this process's rank as reported by the launcher; None if not reported.
+
+    Raises
+    ------
+    ConfigError
+        If a variable is invalid; see `read_integer`.
+    """
     variables = _launcher_variables()
     ranks = (read_integer(name, variables) for name in RANK_VARIABLES)
     return next((rank for rank in ranks if rank is not None), None)
@@ -163,6 +192,11 @@ def reject_torchrun(words: Sequence[str] = ()) -> None:
     """Reject a study under torchrun, whose processes would each run a copy of it.
 
     `words` are the arguments of the command, if the study comes from one.
+
+    Raises
+    ------
+    LaunchError
+        With the command that starts the same number of ranks.
     """
     if TORCHRUN_VARIABLE not in os.environ:
         return
@@ -281,7 +315,13 @@ def limit_threads() -> None:
 
 
 def thread_count() -> int:
-    """Return this process's thread count from ``OMP_NUM_THREADS``; 1 if unset."""
+    """Return this process's thread count from ``OMP_NUM_THREADS``; 1 if unset.
+
+    Raises
+    ------
+    ConfigError
+        If the variable is invalid; see `read_integer`.
+    """
     # OpenMP allows a list, one number for each level of nesting; the outermost counts.
     first = os.environ.get("OMP_NUM_THREADS", "").partition(",")[0].strip()
     return read_integer("OMP_NUM_THREADS", {"OMP_NUM_THREADS": first}) or 1
@@ -312,7 +352,13 @@ def libmpi_path() -> str | None:
 
 @contextmanager
 def scratch_folder() -> Iterator[Path]:
-    """Create a temporary directory for the duration of a ``with`` block."""
+    """Create a temporary directory for the duration of a ``with`` block.
+
+    Raises
+    ------
+    LaunchError
+        If the directory cannot be created.
+    """
     import tempfile
 
     try:
@@ -327,7 +373,13 @@ def scratch_folder() -> Iterator[Path]:
 
 
 def check_working_directory() -> None:
-    """Check that the working directory still exists."""
+    """Check that the working directory still exists.
+
+    Raises
+    ------
+    LaunchError
+        If it was removed or is inaccessible.
+    """
     try:
         Path.cwd()
     except OSError as error:

@@ -209,6 +209,11 @@ class _CapturedOutput:
         Name of the command, for error messages.
     log : Path
         The log file; it is overwritten.
+
+    Raises
+    ------
+    LaunchError
+        If the log cannot be created.
     """
 
     def __init__(self, name: str, log: Path) -> None:

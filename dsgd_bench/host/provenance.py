@@ -93,6 +93,8 @@ class SoftwareInfo(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
+    python, executable : str
+        Version and path of the interpreter.
     packages : dict of str to str
         Version of each installed distribution in `PACKAGES`.
     blas : str

@@ -80,7 +80,13 @@ def read_at_most(stream: IO[bytes], size: int) -> bytes:
 
 
 def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
-    """Return the content of a regular file, without blocking on a FIFO or device."""
+    """Return the content of a regular file, without blocking on a FIFO or device.
+
+    Raises
+    ------
+    OSError
+        If the file is unreadable, is not a regular file, or is larger than `limit`.
+    """
     with _open_regular_file(path) as file:
         is_large = os.fstat(file.fileno()).st_size > limit
         content = b"" if is_large else read_at_most(file, limit + 1)
@@ -90,25 +96,49 @@ def read_bytes(path: Path, *, limit: int = MAX_READ_BYTES) -> bytes:
 
 
 def read_text(path: Path, *, limit: int = MAX_READ_BYTES) -> str:
-    """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD."""
+    """Return the text of a regular file, replacing invalid UTF-8 with U+FFFD.
+
+    Raises
+    ------
+    OSError
+        See `read_bytes`.
+    """
     return read_bytes(path, limit=limit).decode("utf-8", errors="replace")
 
 
 def size(path: Path) -> int:
-    """Return the size of a regular file in bytes."""
+    """Return the size of a regular file in bytes.
+
+    Raises
+    ------
+    OSError
+        If the file is missing or is not a regular file.
+    """
     status = path.stat()
     _require_regular_file(path, status.st_mode)
     return status.st_size
 
 
 def read_head(path: Path) -> str:
-    """Return the first `HEAD_BYTES` of a regular file of any size, as text."""
+    """Return the first `HEAD_BYTES` of a regular file of any size, as text.
+
+    Raises
+    ------
+    OSError
+        If the file is unreadable or is not a regular file.
+    """
     with _open_regular_file(path) as file:
         return file.read(HEAD_BYTES).decode("utf-8", errors="replace")
 
 
 def read_tail(path: Path) -> str:
-    """Return the last `TAIL_BYTES` of a regular file of any size, as text."""
+    """Return the last `TAIL_BYTES` of a regular file of any size, as text.
+
+    Raises
+    ------
+    OSError
+        If the file is unreadable or is not a regular file.
+    """
     with _open_regular_file(path) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES))
         return file.read(TAIL_BYTES).decode("utf-8", errors="replace")
@@ -125,13 +155,25 @@ def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def write_bytes(path: Path, content: bytes) -> None:
-    """Write a file atomically."""
+    """Write a file atomically.
+
+    Raises
+    ------
+    OSError
+        See `atomic_replace`.
+    """
     with atomic_replace(path) as scratch:
         scratch.write_bytes(content)
 
 
 def write_text(path: Path, text: str) -> None:
-    """Write text to a file atomically, as UTF-8."""
+    """Write text to a file atomically, as UTF-8.
+
+    Raises
+    ------
+    OSError
+        See `atomic_replace`.
+    """
     write_bytes(path, text.encode("utf-8", errors="replace"))
 
 
@@ -227,7 +269,13 @@ def _resolve_destination(path: Path) -> Path:
 
 
 def reject_special_file(path: Path) -> None:
-    """Reject a destination that is a directory, FIFO, device or socket."""
+    """Reject a destination that is a directory, FIFO, device or socket.
+
+    Raises
+    ------
+    OSError
+        If the path exists and is neither a regular file nor a link to one.
+    """
     with suppress(FileNotFoundError):
         _require_regular_file(path, path.stat().st_mode)
 

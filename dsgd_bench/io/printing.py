@@ -57,7 +57,13 @@ def print_line(text: str = "") -> None:
 
 
 def print_lines(texts: Iterable[str]) -> None:
-    """Print lines on standard output and flush it."""
+    """Print lines on standard output and flush it.
+
+    Raises
+    ------
+    BrokenPipeError
+        See `print_line`.
+    """
     for text in texts:
         print_line(text)
     with _defer_write_errors():

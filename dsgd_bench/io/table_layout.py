@@ -82,7 +82,13 @@ def quote(text: str) -> str:
 
 
 def split_cells(line: str, separator: str) -> list[str]:
-    """Return the stripped cells of a line; the separator " " is any white space."""
+    """Return the stripped cells of a line; the separator " " is any white space.
+
+    Raises
+    ------
+    ConfigError
+        If the `csv` module rejects the line.
+    """
     if separator == " ":
         line = " ".join(line.split())
     try:
@@ -169,6 +175,11 @@ def detect_layout(
         The first `SAMPLE_CHARACTERS` of the table. Lines end in a line feed.
     header : bool or int, optional
         Whether there is a header, or the number of its row, if that is known.
+
+    Raises
+    ------
+    ConfigError
+        If the layout is ambiguous, or there are no data rows or only one column.
     """
     first_row = 1 if header is None or isinstance(header, bool) else header
     if not separator and (declared := SEPARATOR_LINE.match(head)):

@@ -132,7 +132,13 @@ def _parse_table(text: str, layout: InputLayout) -> list[str]:
 
 
 def parse_cells(text: str, layout: InputLayout) -> tuple[list[str], list[InputRow]]:
-    """Return the names in a table's header, and its rows with checked cells."""
+    """Return the names in a table's header, and its rows with checked cells.
+
+    Raises
+    ------
+    ConfigError
+        If a column is missing, or a cell is invalid.
+    """
     lines = text.splitlines()
     header = find_header(lines, layout)
     if header is None:
@@ -189,7 +195,13 @@ def _missing_header_error(lines: Sequence[str], layout: InputLayout) -> ConfigEr
 def data_rows(
     lines: Sequence[str], header: NamedHeader, layout: InputLayout
 ) -> list[InputRow]:
-    """Return the data rows below a header, with their cells as they are written."""
+    """Return the data rows below a header, with their cells as they are written.
+
+    Raises
+    ------
+    ConfigError
+        If data would be lost, or it is unclear which column a value belongs to.
+    """
     indices = _column_indices(header.names, layout)
     _check_header(lines, header, indices)
     needed = 1 + max(index for index in indices if index is not None)
@@ -306,6 +318,11 @@ def normalize(
 
     A number that is already in this notation keeps its spelling, because the text of a
     row is part of the trial id.
+
+    Raises
+    ------
+    ConfigError
+        If a cell is invalid or ambiguous.
     """
     number_format = _infer_format(table_rows, layout, separator)
     for line, text, cells in table_rows:

@@ -53,12 +53,24 @@ def read(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
 
 
 def read_data(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
-    """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz."""
+    """Return the text of a UTF-8 file that may be compressed with gzip, bzip2 or xz.
+
+    Raises
+    ------
+    ConfigError
+        As `read`; `limit` also applies after decompression.
+    """
     return decode(read_decompressed(path, limit))
 
 
 def read_export(path: Path, *, limit: int = MAX_FILE_BYTES) -> str:
-    """Return the text of a table or log, which may be several files in one."""
+    """Return the text of a table or log, which may be several files in one.
+
+    Raises
+    ------
+    ConfigError
+        As `read_data`.
+    """
     return read_data(path, limit=limit).replace("\ufeff", "")  # each may have a BOM
 
 
@@ -93,7 +105,13 @@ def exists(path: Path) -> bool:
 
 
 def decode(content: bytes) -> str:
-    """Decode UTF-8 content, dropping a leading byte order mark."""
+    """Decode UTF-8 content, dropping a leading byte order mark.
+
+    Raises
+    ------
+    ConfigError
+        If the content is binary, is in another encoding, or contains NUL.
+    """
     try:
         text = content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -121,7 +139,14 @@ def is_utf_8(text: str) -> bool:
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Parse TOML text into a table."""
+    """Parse TOML text into a table.
+
+    Raises
+    ------
+    ConfigError
+        If the text is not UTF-8 or not valid TOML, has an integer with too many digits,
+        or is nested too deeply.
+    """
     import tomllib  # ranks read no TOML
 
     if not is_utf_8(text):
@@ -171,7 +196,13 @@ def _toml_hint(text: str, error: Exception) -> str:
 
 
 def check_nesting(table: dict[str, Any]) -> dict[str, Any]:
-    """Return a table unchanged after checking its nesting depth and key lengths."""
+    """Return a table unchanged after checking its nesting depth and key lengths.
+
+    Raises
+    ------
+    ConfigError
+        If the depth exceeds `MAX_DEPTH`, or a key is longer than `MAX_KEY_LENGTH`.
+    """
     for names, depth in _walk(table):
         if depth > MAX_DEPTH:
             raise _nesting_error(f" in {'.'.join(names[:3])}")

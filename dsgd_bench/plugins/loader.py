@@ -96,6 +96,11 @@ def pin(reference: str, folder: Path | None = None) -> str:
         For example ``mine.py:my_sgd`` or ``package.module:my_sgd``.
     folder : Path, optional
         Directory searched for a relative path before the working directory.
+
+    Raises
+    ------
+    ConfigError
+        If there is no such file or module.
     """
     match = REFERENCE.fullmatch(reference)
     if match is None:

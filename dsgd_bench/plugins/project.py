@@ -302,7 +302,13 @@ class Project:
         return True
 
     def record_run(self, name: str, file: str) -> None:
-        """Record a file that is executed from disk, even if its source is stored."""
+        """Record a file that is executed from disk, even if its source is stored.
+
+        Raises
+        ------
+        ConfigError
+            If the file differs from the stored source.
+        """
         if not file.endswith(".py") or not self._is_own(file):
             return
         path = Path(os.path.realpath(file))

@@ -15,7 +15,13 @@ and a queued job fails if it is edited."""
 
 
 def add_modules(source: PluginSource, modules: Mapping[str, Path]) -> PluginSource:
-    """Return a source that also covers these modules, as they are on disk."""
+    """Return a source that also covers these modules, as they are on disk.
+
+    Raises
+    ------
+    ConfigError
+        If one of them cannot be read.
+    """
     imports = dict(source.imports or {})
     for name, path in select_unhashed(source, modules).items():
         imports[name] = module_hash(path)

@@ -243,13 +243,7 @@ class Loading(Protocol):
 
 @runtime_checkable
 class OptionalValidation(Protocol):
-    """A problem that evaluates its held-out loss only on request, because of the cost.
-
-    Attributes
-    ----------
-    evaluates_validation_loss : bool
-        Whether evaluations include the validation loss; may be set.
-    """
+    """A problem that evaluates its costly held-out loss only on request."""
 
     evaluates_validation_loss: bool
 

@@ -80,6 +80,11 @@ class ClassifierSettings:
         ``"float32"`` or ``"float64"``.
     recorded : bool
         Whether GPU kernels are captured in a CUDA graph.
+
+    Raises
+    ------
+    ConfigError
+        If `regularization` is negative or NaN.
     """
 
     regularization: float
@@ -93,7 +98,13 @@ class ClassifierSettings:
 
 
 class Classifier(ProblemExtras):
-    """A neural network trained on labeled data; see `Problem` for the methods."""
+    """A neural network trained on labeled data; see `Problem` for the methods.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid.
+    """
 
     chunk = EVALUATION_SAMPLES
 

@@ -59,6 +59,11 @@ class ConvClassifier(Classifier):
         the unmodified images.
     normalization : bool
         Whether each channel is standardized.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     chunk = EVALUATION_IMAGES

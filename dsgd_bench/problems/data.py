@@ -243,6 +243,11 @@ def load_file(
 
     Unless the file has a test set, one in `HELD_OUT_DIVISOR` samples is held out. The
     split is fixed.
+
+    Raises
+    ------
+    ConfigError
+        If the file is missing or invalid.
     """
     # The type is part of the key because header = true and header = 1 compare equal.
     version = *input_files.change_key(path), isinstance(settings.header, bool)

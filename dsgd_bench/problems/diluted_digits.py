@@ -42,7 +42,13 @@ MIN_CRITICAL_RANKS, MAX_CRITICAL_RANKS = 2, 100_000
 
 
 def count_samples(critical_batch: int, model_batch: int) -> int:
-    """Return the samples of an epoch, including the blank ones."""
+    """Return the samples of an epoch, including the blank ones.
+
+    Raises
+    ------
+    ConfigError
+        If the ratio of the two batches is implausible.
+    """
     critical_ranks = critical_batch / model_batch
     if not MIN_CRITICAL_RANKS <= critical_ranks <= MAX_CRITICAL_RANKS:
         raise ConfigError(
@@ -73,6 +79,11 @@ class DilutedDigits(Perceptron):
         ``"float32"`` or ``"float64"``.
     device : Device
         Compute device.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid.
     """
 
     can_stack_seeds = True

@@ -57,6 +57,11 @@ def unpack(
         File name of the archive, ending in ``.tar.gz`` or ``.gz``.
     size_limits : mapping
         Maximum number of bytes to extract for each expected file name.
+
+    Raises
+    ------
+    FormatError
+        If the archive is truncated or its format does not match its name.
     """
     import gzip
     import tarfile
@@ -83,6 +88,11 @@ def parse_idx(content: bytes, name: str, *, dimensions: int) -> Bytes:
     The format (http://yann.lecun.com/exdb/mnist) is two zero bytes, the element type
     (8), the number of dimensions, each size as a big-endian 32-bit integer, and then
     the elements.
+
+    Raises
+    ------
+    FormatError
+        If the magic number or the length is wrong.
     """
     magic = bytes([0, 0, 8, dimensions])
     start = 4 + 4 * dimensions
@@ -130,6 +140,11 @@ def parse_cifar(content: bytes, name: str) -> tuple[Bytes, Bytes]:
 
     Each record is a one-byte label followed by 3072 bytes of pixels
     (https://www.cs.toronto.edu/~kriz/cifar.html).
+
+    Raises
+    ------
+    FormatError
+        If the length is wrong or a label is out of range.
     """
     record = 1 + CIFAR_PIXELS
     if not content or len(content) % record:

@@ -58,6 +58,11 @@ class LeNet(ConvClassifier):
         Whether training images are randomly shifted and flipped.
     samples : int
         Number of generated samples, which are 32 x 32 images with three channels.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

@@ -70,6 +70,11 @@ class Logistic(ProblemExtras):
         Seed of generated data. The initial model is always zero.
     device : Device
         Device that computes gradients. Evaluation runs on the host.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

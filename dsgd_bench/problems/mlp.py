@@ -199,6 +199,11 @@ class MLP(Perceptron):
         ``"float32"`` or ``"float64"``.
     device : Device
         Compute device.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

@@ -35,6 +35,11 @@ def adapt_plugin(name: str, build: Any) -> Callable[..., Problem]:
         A class or factory function. Its keyword-only arguments are the settings. It
         receives ``seed`` and ``dtype`` if it has arguments with these names, and runs
         with the global random number generators seeded by the trial's seed.
+
+    Raises
+    ------
+    ConfigError
+        If `build` is not callable.
     """
     if not callable(build):
         raise ConfigError(
@@ -86,6 +91,11 @@ class PluginProblem(ProblemExtras):
         ``gradient(x, indices, out)`` that writes the mean gradient of a mini-batch and
         returns its mean loss. Optional members are ``initial()``, ``labels``,
         ``optimum`` and ``evaluate(x)``, which returns a loss or (loss, accuracy).
+
+    Raises
+    ------
+    ConfigError
+        If an attribute is missing or has the wrong type.
     """
 
     def __init__(self, name: str, instance: Any, dtype: np.dtype[Any]) -> None:

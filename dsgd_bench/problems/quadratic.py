@@ -55,6 +55,11 @@ class Quadratic:
         ``"float32"`` or ``"float64"``.
     device : Device
         Compute device.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

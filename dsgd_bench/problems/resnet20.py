@@ -65,6 +65,11 @@ class ResNet20(ConvClassifier):
         of the training images. A shift then fills the border with the mean.
     samples : int
         Number of generated samples, which are 32 x 32 images with three channels.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     stage_channels = STAGE_CHANNELS

@@ -36,6 +36,11 @@ class Softmax(MLP):
     ----------
     seed : int
         Seed of generated data. The initial model is always zero.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the data are missing or corrupt.
     """
 
     def __init__(  # noqa: PLR0913 (every setting is an argument)

@@ -38,6 +38,11 @@ def make_synthetic_problem(
         ``"float32"`` or ``"float64"``.
     device : Device
         Device that stores the model and computes the gradients.
+
+    Raises
+    ------
+    ConfigError
+        If PyTorch is missing.
     """
     try:
         from dsgd_bench.problems.pytorch import large_models, synthetic

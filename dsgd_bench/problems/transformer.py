@@ -67,6 +67,11 @@ class Transformer(Classifier):
         ``"float32"`` or ``"float64"``.
     device : Device
         Compute device. Only the host is supported.
+
+    Raises
+    ------
+    ConfigError
+        If a setting is invalid, or the text is missing or too short.
     """
 
     chunk = 64

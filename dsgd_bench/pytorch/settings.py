@@ -52,6 +52,8 @@ class LoopSettings:
     ----------
     spec : AlgorithmSpec
         The algorithm's name and all its settings.
+    sources : mapping
+        Source code of the plug-ins that `spec` names.
     tuned : OptimizerSpec or None
         The optimizer of the study file, if there is one.
     max_grad_norm : float
@@ -148,7 +150,13 @@ def read_settings(
     ranks: int,
     ranks_per_worker: int = 1,
 ) -> LoopSettings:
-    """Validate an algorithm and its `settings`, which override those of `study`."""
+    """Validate an algorithm and its `settings`, which override those of `study`.
+
+    Raises
+    ------
+    ConfigError
+        With the message that a study file with these settings would cause.
+    """
     table, tuned = {"kind": _name_of(algorithm or DEFAULT_ALGORITHM)}, None
     if study is not None:
         source = _trial_in(

@@ -137,7 +137,13 @@ class RecordedSlowdown(SlowdownKind):
 
 
 def _parse_entry(line: str) -> tuple[float, int, float]:
-    """Parse a line of the form "seconds,rank,factor"."""
+    """Parse a line of the form "seconds,rank,factor".
+
+    Raises
+    ------
+    ConfigError
+        If the line is malformed or a value is out of range.
+    """
     with suppress(ValueError):
         seconds, rank, factor = line.split(",")
         time = UNBOUNDED_SECONDS.number(seconds)

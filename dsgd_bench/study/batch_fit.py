@@ -11,7 +11,13 @@ REASON = "the workload fails on the batch sizes that balancing chooses"
 
 
 def omit_balancing(study: Study) -> Study:
-    """Return the study itself, unless it balances a workload that needs its batch."""
+    """Return the study itself, unless it balances a workload that needs its batch.
+
+    Raises
+    ------
+    ConfigError
+        If a problem cannot be built.
+    """
     from dsgd_bench.study import problem_cache  # other studies read no problem
 
     kinds = {trial.algorithm.kind for trial in study.trials}

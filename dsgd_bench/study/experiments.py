@@ -65,6 +65,11 @@ def read_experiment(
     """Return the experiment of a study that is prepared for its place.
 
     A study without tables, such as a job's snapshot, has no candidates.
+
+    Raises
+    ------
+    ConfigError
+        If an option does not apply, or a snapshot has trials without final settings.
     """
     if confirms and any(trial.benchmark for trial in study.trials):
         raise ConfigError(

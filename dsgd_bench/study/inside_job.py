@@ -82,6 +82,11 @@ def run_study_in_mpi_job(
     """Run the study on the ranks of the MPI job that this process belongs to.
 
     The study must have passed `allocation.check_mpi_job`.
+
+    Raises
+    ------
+    LaunchError
+        If a trial needs its own environment, or the ranks do not share `results`.
     """
     if swept := sorted({name for trial in study.trials for name in trial.env}):
         raise LaunchError(

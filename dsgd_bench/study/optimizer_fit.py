@@ -9,7 +9,13 @@ from dsgd_bench.study import plan, problem_cache
 
 
 def with_families(study: Study) -> Study:
-    """Return a study that writes ``optimizer.family`` where its scaling needs it."""
+    """Return a study that writes ``optimizer.family`` where its scaling needs it.
+
+    Raises
+    ------
+    ConfigError
+        If an optimizer cannot be built.
+    """
     examples = {x.optimizer.kind: x for x in study.trials if has_unknown_family(x)}
     families = {}
     for kind, trial in examples.items() if study.tables else ():

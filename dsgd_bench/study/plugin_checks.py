@@ -31,7 +31,13 @@ SLOWDOWN_DRAWS = 4096
 
 
 def check_plugins(trials: Iterable[Trial]) -> None:
-    """Test each distinct plug-in problem, graph and slowdown that the trials use."""
+    """Test each distinct plug-in problem, graph and slowdown that the trials use.
+
+    Raises
+    ------
+    ConfigError
+        If one fails, breaks its interface, or is not reproducible.
+    """
     trials = [trial for trial in trials if trial.sources]
     for spec in {msgspec.json.encode(t.slowdown): t.slowdown for t in trials}.values():
         if loader.is_pinned(spec.kind):

@@ -76,6 +76,11 @@ def prepare_study(
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
     would share GPUs or cores, and all but the largest size of a sweep that races.
     Inside an MPI job, this is collective.
+
+    Raises
+    ------
+    ConfigError
+        If the study does not suit the site.
     """
     problem_cache.forget()
     machine, is_measured = site.machine, site.nodes_of != "network"

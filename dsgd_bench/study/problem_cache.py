@@ -49,7 +49,13 @@ _checks: set[Hashable] = set()
 
 
 def build_problem(trial: Trial) -> problems.Problem:
-    """Return a trial's problem for planning, which is shared with the last caller."""
+    """Return a trial's problem for planning, which is shared with the last caller.
+
+    Raises
+    ------
+    ConfigError
+        If the problem cannot be built.
+    """
     spec, key = trial.problem, (_identify(trial), trial.seed)
     usage = Usage.in_plan(trial) if spec.kind == "torch" else None
     if not (_entries and _can_reuse(_entries[0], key, usage)):
@@ -70,6 +76,11 @@ def outline_problem(trial: Trial) -> problems.Problem:
     """Return a trial's problem for reading its attributes, but not for computing.
 
     A PyTorch problem is built for one seed only, which then stands for all.
+
+    Raises
+    ------
+    ConfigError
+        If the problem cannot be built.
     """
     for built, outline in _outlines.get(_identify(trial), {}).items():
         if _stands_for(outline, built, Usage.in_plan(trial)):

@@ -81,7 +81,13 @@ def measure_on_gpus(study: Study, machine: Machine) -> Study:
 
 
 def check_job_uses_gpus(study: Study, machine: Machine, *, is_new_job: bool) -> None:
-    """Reject a workload or a measured sweep that would leave its job's GPUs idle."""
+    """Reject a workload or a measured sweep that would leave its job's GPUs idle.
+
+    Raises
+    ------
+    ConfigError
+        If the study would train on CPUs, although it does not ask for them.
+    """
     problems = sweep.alternatives(study.tables.get("problem", {}))
     has_workload = any(table.get("workload") for table in problems)
     if _names_device(study) or not (has_workload or _is_measured_sweep(study)):

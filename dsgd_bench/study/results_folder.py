@@ -8,7 +8,13 @@ from dsgd_bench.errors import TraceError
 
 
 def check_writable(folder: Path) -> None:
-    """Check that a folder is writable, without leaving a file in it."""
+    """Check that a folder is writable, without leaving a file in it.
+
+    Raises
+    ------
+    TraceError
+        If it is not.
+    """
     try:
         with tempfile.TemporaryFile(dir=folder, buffering=0) as probe:
             probe.write(b"\0" * 4096)

@@ -31,7 +31,13 @@ def move_to_cpu(trial: Trial) -> Trial:
 
 @contextmanager
 def launch(trial: Trial, machine: Machine, results: Path) -> Iterator[Trace]:
-    """Run a trial on MPI and yield its trace, which is deleted after the block."""
+    """Run a trial on MPI and yield its trace, which is deleted after the block.
+
+    Raises
+    ------
+    LaunchError
+        If the run fails or is stopped.
+    """
     study = Study("run", results, (trial,))
     outcome = runner.run_study(study, machine, results, SilentDisplay())
     if outcome.failed:

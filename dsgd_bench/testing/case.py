@@ -28,7 +28,13 @@ GRADIENT_TIME_VARIATION = 0.5
 
 
 def resolve_algorithm(name: str) -> str:
-    """Resolve a user-supplied algorithm name to the name that trials use."""
+    """Resolve a user-supplied algorithm name to the name that trials use.
+
+    Raises
+    ------
+    ConfigError
+        If the algorithm does not exist or cannot be imported.
+    """
     kind = pinning.resolve_name(ALGORITHMS, name)
     if kind not in ALGORITHMS:
         raise ConfigError(

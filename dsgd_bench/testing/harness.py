@@ -312,7 +312,13 @@ def make_budget(
 
 
 def record_models(steps: Steps, models: list[Array], like: Array) -> Steps:
-    """Forward the models that `steps` yields, appending a copy of each to `models`."""
+    """Forward the models that `steps` yields, appending a copy of each to `models`.
+
+    Raises
+    ------
+    ContractError
+        If `steps` is not a generator, or yields a value without the shape of `like`.
+    """
     if not isinstance(steps, Generator):
         raise ContractError(
             f"returns {_describe(steps)}, not a generator: write `yield x`"

@@ -134,6 +134,11 @@ def check_in_job(
     """Check contracts in one MPI job; map each name to its violation or None.
 
     If the job was aborted, the contracts that it did not reach are omitted.
+
+    Raises
+    ------
+    LaunchError
+        If the ranks cannot be launched.
     """
     results: dict[str, Violation | None] = {}
     started: list[str] = []

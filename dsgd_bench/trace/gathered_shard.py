@@ -26,6 +26,8 @@ class GatheredShardWriter(MemoryShardWriter):
 
     Parameters
     ----------
+    fabric : MpiFabric
+        This rank's fabric, whose ledger is recorded.
     metadata : TrialMetadata
         Metadata of the trial; the trace gets that of rank 0.
     """

@@ -36,7 +36,13 @@ LOCKING_VARIABLE = "HDF5_USE_FILE_LOCKING"
 
 
 def check_dataset(item: Any) -> None:
-    """Reject a dataset whose declared size exceeds what its stored bytes can hold."""
+    """Reject a dataset whose declared size exceeds what its stored bytes can hold.
+
+    Raises
+    ------
+    ValueError
+        If it is not a numeric dataset with at most 3 dimensions, or is too large.
+    """
     dtype = getattr(item, "dtype", None)
     if dtype is None or dtype.kind not in "fiub" or dtype.itemsize > 8:
         raise ValueError(f"{_name(item)} is not numeric")

@@ -115,7 +115,13 @@ def staleness_definition(kind: str) -> str:
 
 
 def with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the ledger rows of any readable version with the current columns."""
+    """Return the ledger rows of any readable version with the current columns.
+
+    Raises
+    ------
+    ValueError
+        If no version has written rows of this shape.
+    """
     for missing in ((), ("loading",), OPTIONAL_COLUMNS, (*OPTIONAL_COLUMNS, "dropped")):
         stored = [name not in missing for name in COLUMN_NAMES]
         if rows.ndim == 2 and rows.shape[1] == sum(stored):
@@ -164,6 +170,11 @@ def add_missing_variables(arrays: Arrays, schema: int, ranks: int, kind: str) ->
         step times.
     schema : int
         One of `READABLE_SCHEMAS`.
+
+    Raises
+    ------
+    ValueError
+        If a variable is missing that every schema has.
     """
     _add_optional_variables(arrays, ranks)
     if schema >= FIRST_CAUSAL_SCHEMA:

@@ -53,7 +53,14 @@ def access_error(path: Path, problem: str) -> AccessError:
 
 @contextmanager
 def translate_errors(path: Path, advice: str = DEFAULT_ADVICE) -> Iterator[None]:
-    """Convert any exception in the ``with`` block into a `TraceError` about a file."""
+    """Convert any exception in the ``with`` block into a `TraceError` about a file.
+
+    Raises
+    ------
+    TraceError
+        If the block raises any exception. It is an `AccessError` if the environment
+        is the cause.
+    """
     try:
         yield
     except TraceError:
@@ -109,13 +116,25 @@ class StoredVariable:
 
 
 def read_array(item: Any) -> NDArray[Any]:
-    """Return the contents of a dataset."""
+    """Return the contents of a dataset.
+
+    Raises
+    ------
+    ValueError
+        If it is not a numeric dataset, or declares more data than the file can hold.
+    """
     inspector.check_dataset(item)
     return np.asarray(item[()])
 
 
 def seal(path: Path) -> None:
-    """Append the seal, a digest of the contents, to a complete file."""
+    """Append the seal, a digest of the contents, to a complete file.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be written.
+    """
     with path.open("r+b") as file:
         digest = hashlib.file_digest(file, _new_digest).digest()
         file.seek(0, os.SEEK_END)

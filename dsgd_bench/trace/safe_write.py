@@ -22,7 +22,13 @@ WRITE_ERRORS = (OSError, RuntimeError, ValueError)
 
 
 class DeferredErrorFile(io.FileIO):
-    """A new file that records its first write error instead of raising it."""
+    """A new file that records its first write error instead of raising it.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be created.
+    """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, "w+")
@@ -57,7 +63,13 @@ class DeferredErrorFile(io.FileIO):
         return size
 
     def check(self) -> None:
-        """Raise the recorded error, if there is one."""
+        """Raise the recorded error, if there is one.
+
+        Raises
+        ------
+        OSError
+            The first error.
+        """
         if self.error is not None:
             raise self.error
 

@@ -54,7 +54,13 @@ def scales_bytes(trial: Trial, *, one_host: bool) -> bool:
 
 
 def vector_length(trial: Trial, problem: Problem, *, is_scaled: bool) -> int:
-    """Return the number of elements in the algorithm's vectors."""
+    """Return the number of elements in the algorithm's vectors.
+
+    Raises
+    ------
+    ConfigError
+        If the emulated model is smaller than the trained one.
+    """
     parameters = trial.compute.parameters or problem.dimension
     if parameters < problem.dimension:
         raise ConfigError(

@@ -229,6 +229,8 @@ class LengthenedBudget:
 
     Parameters
     ----------
+    limit : Budget
+        The time limit.
     seconds, steps : float, int
         The run ends when it has both.
     min_steps : int

@@ -24,7 +24,13 @@ if TYPE_CHECKING:
 
 
 def select_device(fabric: Fabric, compute: ComputeSpec, gpu: GpuSpec) -> Device:
-    """Return this rank's device; the ranks of a host share its GPUs evenly."""
+    """Return this rank's device; the ranks of a host share its GPUs evenly.
+
+    Raises
+    ------
+    ConfigError
+        If there is no usable GPU, or a measured trial on the CPU requests NCCL.
+    """
     if compute.device == "cpu":
         if gpu.collectives == "nccl" and fabric.kind != "virtual":
             raise ConfigError(

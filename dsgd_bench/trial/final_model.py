@@ -36,6 +36,11 @@ class FinalModel:
 
         If the algorithm never wrote to `x`, the model is also copied there, because a
         checkpoint resumes from `x`.
+
+        Raises
+        ------
+        AlgorithmError
+            If `yielded` does not have the shape of a model.
         """
         x = self._x
         if yielded is x:

@@ -155,7 +155,13 @@ def create_slowdown(trial: Trial, times: GradientTimes, rank: int) -> Slowdown:
 
 
 def mean_seconds(spec: ComputeSpec) -> float:
-    """Return the mean gradient time in seconds; 0 if compute is not emulated."""
+    """Return the mean gradient time in seconds; 0 if compute is not emulated.
+
+    Raises
+    ------
+    TraceError
+        See `for_rank`.
+    """
     if spec.mode == "resampled":
         means = [times.mean() for times in _measured_times(spec.trace)]
         return float(np.mean(means)) * spec.accumulation

@@ -65,6 +65,8 @@ class Optimizer:
 
     Parameters
     ----------
+    settings : OptimizerSpec
+        Hyperparameters, and a schedule that `fit_to_budget` has returned.
     like : array of shape (dim,)
         A model, which determines shape and dtype.
     lr_scale : float

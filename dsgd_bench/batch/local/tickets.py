@@ -78,7 +78,13 @@ def enqueue(job: str) -> Ticket:
 
 
 def live_jobs() -> list[str]:
-    """Return the names of all live jobs in queue order; the first one is running."""
+    """Return the names of all live jobs in queue order; the first one is running.
+
+    Raises
+    ------
+    LaunchError
+        See `enqueue`.
+    """
     with _lock_queue() as folder:
         held = filter(_is_locked, _list_tickets(folder))
         return [path.name.partition("-")[2] for path in held]

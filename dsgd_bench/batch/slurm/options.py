@@ -93,7 +93,13 @@ HIDDEN_VARIABLES = {
 
 
 def check(arguments: Iterable[str]) -> None:
-    """Reject extra sbatch options in a machine file that conflict with ``submit``."""
+    """Reject extra sbatch options in a machine file that conflict with ``submit``.
+
+    Raises
+    ------
+    ConfigError
+        If the job script sets such an option itself, or if the option is forbidden.
+    """
     for argument in arguments:
         if re.match(r"--gpus-per-node=.+:", argument):
             continue  # slurm.gpus_per_node cannot name a type
@@ -135,6 +141,12 @@ def check_script(text: str, template: str, jobs: int) -> None:
         Name of its template, for the error message.
     jobs : int
         Number of jobs that share the trials; more than one form a job array.
+
+    Raises
+    ------
+    ConfigError
+        If the script requests a heterogeneous job or a different job array, or would
+        make sbatch wait or submit nothing.
     """
     for line in _directives(text):
         arguments = _directive_arguments(line)
@@ -226,6 +238,11 @@ def variables_to_hide(text: str) -> dict[str, str]:
     """Return the environment variables to hide from sbatch, each with the reason.
 
     A variable would override the corresponding ``#SBATCH`` line of the script.
+
+    Raises
+    ------
+    ConfigError
+        If a variable would send the job to a cluster that is not queried for it.
     """
     if os.environ.get("SBATCH_CLUSTERS"):
         raise ConfigError(

@@ -132,7 +132,13 @@ def _template_variables(
 
 
 def _partition(group: TrialGroup) -> str | None:
-    """Return the partition of a job, or None for the site's default."""
+    """Return the partition of a job, or None for the site's default.
+
+    Raises
+    ------
+    ConfigError
+        If the machine file lists partitions, but none for a job of this size.
+    """
     spec = cast(SlurmSpec, group.batch)
     fitting = [name for name, nodes in spec.partitions.items() if group.nodes <= nodes]
     if spec.partitions and not fitting and spec.partition is None:
@@ -149,6 +155,11 @@ def _plane_size(group: TrialGroup) -> int:
     Slurm takes ``--ntasks-per-node`` as a maximum and spreads tasks evenly. A plane as
     large as a node fills one node after another. A plane of one worker would keep
     workers whole too, but put neighboring workers on different nodes.
+
+    Raises
+    ------
+    ConfigError
+        If the machine file asks for another distribution.
     """
     if not group.needs_full_nodes:
         return 0
@@ -163,7 +174,13 @@ def _plane_size(group: TrialGroup) -> int:
 
 
 def _check_sbatch_value(text: str, subject: str) -> str:
-    """Return `text` after checking that it is safe on an ``#SBATCH`` line."""
+    """Return `text` after checking that it is safe on an ``#SBATCH`` line.
+
+    Raises
+    ------
+    ConfigError
+        If it has quotes or backslashes.
+    """
     if any(character in text for character in UNSAFE_CHARACTERS):
         raise ConfigError(
             f"{subject}, {text!r}, cannot be used on an #SBATCH line: rename it "

@@ -186,6 +186,12 @@ def _copy_template(
     of the source. A target without a suffix gets the suffix of the source. Files in
     `companions` that are in or below the source's folder are copied to the same
     relative paths next to the target, unless they already exist.
+
+    Raises
+    ------
+    ConfigError
+        If the target exists, cannot be written, or has a different suffix than the
+        source.
     """
     target, source_folder = target or Path(), source.resolve().parent
     if user_text.exists(target) and target.is_dir():

@@ -30,7 +30,13 @@ ASSUMPTION = (
 
 
 def with_critical_batch(study: Study) -> Study:
-    """Return a sweep that scales to its largest size; if it does, the study itself."""
+    """Return a sweep that scales to its largest size; if it does, the study itself.
+
+    Raises
+    ------
+    ConfigError
+        If it has a written setting that was meant for the plain digits.
+    """
     ranks = max(trial.mpi_ranks for trial in study.trials)
     is_plain = study.trials[0].protocol and model_options.is_plain_sweep(study.tables)
     if ranks <= MAX_PLAIN_RANKS or not is_plain:

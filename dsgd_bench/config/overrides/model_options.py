@@ -98,7 +98,13 @@ def _choose_timing(
 def _check_gradient_time(
     tables: Table, keys: Collection[str], flags: Collection[str], *, is_simulated: bool
 ) -> list[str]:
-    """Return a note if another model keeps the overridden study's gradient time."""
+    """Return a note if another model keeps the overridden study's gradient time.
+
+    Raises
+    ------
+    ConfigError
+        If that is the time of the sweep's digits.
+    """
     compute, problem = (
         _read_section(tables, "compute"),
         _read_section(tables, "problem"),

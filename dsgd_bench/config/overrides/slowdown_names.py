@@ -80,7 +80,13 @@ class Selection:
 def read_names(
     names: Sequence[str], slowdowns: Sequence[Table], conditions: Collection[str]
 ) -> Selection:
-    """Return what the names select in a study with these slowdowns and conditions."""
+    """Return what the names select in a study with these slowdowns and conditions.
+
+    Raises
+    ------
+    ConfigError
+        If a name is unknown, or its number is out of range.
+    """
     selection, own = Selection(), _name_tables(slowdowns)
     slows_several = any(re.match(r"\w+ ranks .* slower", name) for name in own)
     start = 0

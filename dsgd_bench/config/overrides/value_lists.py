@@ -40,6 +40,12 @@ def with_brackets(change: str) -> str:
     """Return an assignment of comma-separated words or numbers as a TOML list.
 
     Bandwidths such as ``100M`` become numbers. Any other assignment is unchanged.
+
+    Raises
+    ------
+    ConfigError
+        If a comma, or the point in a count, may be a decimal mark or a thousands
+        separator.
     """
     key, _, text = change.partition("=")
     if key.strip() in COUNT_KEYS:

@@ -39,7 +39,13 @@ get their own rows in the answer."""
 
 
 def apply_size(tables: Table) -> tuple[Table, BenchmarkSpec | None]:
-    """Return a study's tables with its size filled in, and its benchmark, if any."""
+    """Return a study's tables with its size filled in, and its benchmark, if any.
+
+    Raises
+    ------
+    ConfigError
+        If the size is unknown, or does not offer the requested gradients.
+    """
     if SIZE not in tables and BENCHMARK not in tables:
         return tables, None
     sizes = tables.get(SIZE)
@@ -106,7 +112,13 @@ def _list_changes(defined: Table, given: Table) -> tuple[str, ...]:
 
 
 def mark_trial(trial: Trial, spec: BenchmarkSpec) -> Trial:
-    """Return a trial as part of a benchmark."""
+    """Return a trial as part of a benchmark.
+
+    Raises
+    ------
+    ConfigError
+        If it has a target, saves models or pauses.
+    """
     if trial.measure.has_target or trial.measure.save_models:
         raise ConfigError(
             "a benchmark does not train to a target, and saves no models: remove the "

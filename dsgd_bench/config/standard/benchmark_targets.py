@@ -77,7 +77,13 @@ def _for_enclosing_job(study: Study) -> Study:
 
 
 def with_simulated_gradients(study: Study) -> Study:
-    """Return a benchmark with gradient times that the simulator can use."""
+    """Return a benchmark with gradient times that the simulator can use.
+
+    Raises
+    ------
+    ConfigError
+        If the size has no published gradient time, and the study gives none.
+    """
     if BENCHMARK not in study.tables:
         return study
     size = study.tables[BENCHMARK]["size"]

@@ -21,7 +21,13 @@ def schedule_of(trial: Trial) -> FailureSchedule:
 
 
 def check(trial: Trial) -> None:
-    """Reject failures that are inconsistent, or that this seed cannot survive."""
+    """Reject failures that are inconsistent, or that this seed cannot survive.
+
+    Raises
+    ------
+    ConfigError
+        If a check fails. The message names the key and suggests a fix.
+    """
     if not trial.failures.is_active:
         return
     for violated, message in list(_setting_rules(trial)):
@@ -46,7 +52,13 @@ def check(trial: Trial) -> None:
 
 
 def check_limit(trial: Trial) -> None:
-    """Reject too many changes. It is cheap, so call it before any graph is built."""
+    """Reject too many changes. It is cheap, so call it before any graph is built.
+
+    Raises
+    ------
+    ConfigError
+        If the workers would re-form more than `MAX_CHANGES` times.
+    """
     spec, until = trial.failures, _horizon(trial)
     if not spec.reforms or (spec.mean_seconds and until == math.inf):
         return  # `check` rejects random failures without an end

@@ -65,6 +65,11 @@ def divide_batch(
         The part of a rank's time that does not shrink with its batch, in samples.
     least : int
         The smallest share, as far as `total` and the limits allow it.
+
+    Raises
+    ------
+    ConfigError
+        If a speed is not positive, or the limits cannot hold `total` samples.
     """
     speed = np.asarray(speeds, np.float64)
     if not (np.isfinite(speed) & (speed > 0)).all():
@@ -135,6 +140,11 @@ class Balancer:
     ----------
     state : array of float64
         Everything that has been learned. Overwrite it in place to resume.
+
+    Raises
+    ------
+    ConfigError
+        If the limits cannot hold `total` samples.
     """
 
     def __init__(

@@ -74,6 +74,8 @@ class GpuTransport:
         ``"staged"`` or ``"ipc"``.
     messages : str
         ``"staged"`` or ``"gpu-aware"``; also applies to MPI's collectives.
+    why : str
+        Short reason for the choice.
     """
 
     windows: str

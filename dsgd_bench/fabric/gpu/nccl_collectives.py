@@ -46,7 +46,13 @@ Completion = Callable[[], bool]
 
 
 def wait_until(fabric: "MpiFabric", done: Completion, seconds: float) -> None:
-    """Poll `done` while driving MPI progress."""
+    """Poll `done` while driving MPI progress.
+
+    Raises
+    ------
+    TimeoutError
+        If `done` is still false after `seconds`.
+    """
     waited, polled_at = 0.0, fabric.now()
 
     def poll() -> bool:

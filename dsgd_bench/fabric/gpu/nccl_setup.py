@@ -72,6 +72,8 @@ class CollectivesLibrary:
     ----------
     library : str
         ``"nccl"``, ``"mpi"``, or ``"none"`` if no such collective is expected.
+    why : str
+        Short reason for the choice.
     version, network : str
         NCCL's version, and the network that it chose between nodes; empty for MPI.
     """

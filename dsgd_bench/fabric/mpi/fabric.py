@@ -84,6 +84,8 @@ class HostTransport:
     ----------
     vectors : str
         ``"shared"`` for loads and stores in shared memory, or ``"mpi"``.
+    why : str
+        Short reason for the choice.
     """
 
     vectors: Literal["shared", "mpi"]
@@ -113,6 +115,11 @@ class MpiFabric(Communicator):
         Whether that choice is always the library's call; the same on all ranks.
     parent_timings : tuple of Timing or None
         In a `subgroup`, the timings of the all-reduces over all ranks.
+
+    Raises
+    ------
+    FabricError
+        If the MPI library does not provide ``MPI_THREAD_MULTIPLE``.
     """
 
     kind = "mpi"

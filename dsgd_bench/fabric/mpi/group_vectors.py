@@ -57,7 +57,13 @@ def create_group_vectors(
     dtype: DTypeLike,
     requested: HostTransportSetting,
 ) -> GroupVectors:
-    """Return the transport through host memory for a group's `fabric`; collective."""
+    """Return the transport through host memory for a group's `fabric`; collective.
+
+    Raises
+    ------
+    ConfigError
+        If ``"shared"`` is requested but shared memory is unavailable.
+    """
     nbytes = length * np.dtype(dtype).itemsize
     transport = choose_transport(fabric, fabric.comm, requested, nbytes)
     kind = SharedGroupVectors if transport.vectors == "shared" else MpiGroupVectors

@@ -74,6 +74,11 @@ def create_host_fabric(
     model_bytes : int
         Model size in bytes, which determines the shared memory required, and the
         sizes at which the all-reduce is timed.
+
+    Raises
+    ------
+    ConfigError
+        If ``"shared"`` is requested but shared memory is unavailable.
     """
     node = cast(
         MPI.Intracomm, fabric.comm.Split_type(MPI.COMM_TYPE_SHARED, fabric.rank)
@@ -93,7 +98,13 @@ def choose_transport(
     requested: HostTransportSetting,
     model_bytes: int,
 ) -> HostTransport:
-    """Test shared memory on each `node` and choose the transport; collective."""
+    """Test shared memory on each `node` and choose the transport; collective.
+
+    Raises
+    ------
+    ConfigError
+        If ``"shared"`` is requested but shared memory is unavailable.
+    """
     if requested == "mpi":
         return HostTransport("mpi", "requested")
     if max(fabric.gather(node.size)) == 1:

@@ -86,6 +86,12 @@ class MpiWindow:
     reach : frozenset of int
         Ranks whose memory this rank accesses directly. By default all transfers go
         through MPI.
+
+    Raises
+    ------
+    FabricError
+        If the library uses the separate memory model (``MPI_WIN_SEPARATE``), or the
+        window does not fit into shared memory.
     """
 
     def __init__(

@@ -32,6 +32,12 @@ class LinkGraph:
     ports : list of (str, float)
         For each NIC of the nodes in use, the switch that it connects to and the link's
         bandwidth in bit/s.
+
+    Raises
+    ------
+    ConfigError
+        If a line is malformed or duplicated, a node does not have one link per NIC, or
+        the nodes are not all connected.
     """
 
     def __init__(self, network: NetworkSpec, ranks: int) -> None:
@@ -174,7 +180,13 @@ class LinkGraph:
 
 
 def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
-    """Parse a line of the form "from,to,rate"."""
+    """Parse a line of the form "from,to,rate".
+
+    Raises
+    ------
+    ConfigError
+        If the line is malformed.
+    """
     with suppress(ValueError):
         cells = line.replace(" ", "").split(",")
         first, second, rate = [*cells, ""] if len(cells) == 2 else cells
@@ -192,7 +204,13 @@ def _parse_link(line: str) -> tuple[Endpoint, Endpoint, float]:
 
 
 def _parse_endpoint(text: str) -> Endpoint:
-    """Parse one end of a link."""
+    """Parse one end of a link.
+
+    Raises
+    ------
+    ValueError
+        If the node range is malformed, empty or beyond the maximum number of ranks.
+    """
     if text[:1].isalpha():
         return user_table.parse_label(text)
     first, dash, last = text.partition("-")

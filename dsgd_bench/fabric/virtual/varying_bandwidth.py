@@ -47,6 +47,11 @@ class RecordedBandwidths:
     ----------
     lines : sequence of str
         Entries of the form "seconds,node,rate".
+
+    Raises
+    ------
+    ConfigError
+        If a line is malformed.
     """
 
     def __init__(self, lines: Sequence[str]) -> None:
@@ -128,7 +133,13 @@ def _multiply_fractions(
 
 
 def _parse_entry(line: str) -> tuple[float, int, float]:
-    """Parse a line of the form "seconds,node,rate"."""
+    """Parse a line of the form "seconds,node,rate".
+
+    Raises
+    ------
+    ConfigError
+        If the line is malformed.
+    """
     with suppress(ValueError):
         seconds, node, rate = line.split(",")
         return SECONDS.number(seconds), int(NODE.number(node)), BANDWIDTH.number(rate)

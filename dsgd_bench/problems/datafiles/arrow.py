@@ -560,7 +560,13 @@ def _to_numpy(array: Any, dtype: type[np.generic]) -> NDArray[Any]:
 
 
 def read_parquet(stream: BinaryIO, settings: FileSettings) -> Table:
-    """Read a Parquet file, without the index that pandas may have stored in it."""
+    """Read a Parquet file, without the index that pandas may have stored in it.
+
+    Raises
+    ------
+    ConfigError
+        If the file is damaged or too large, or the label has an unusable type.
+    """
     from pyarrow import parquet
 
     try:

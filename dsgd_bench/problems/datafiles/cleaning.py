@@ -84,7 +84,13 @@ class Repairs:
 
 
 def clean_table(table: Table, settings: FileSettings) -> Table:
-    """Return a table of sorted categories and of numbers, which are NaN if missing."""
+    """Return a table of sorted categories and of numbers, which are NaN if missing.
+
+    Raises
+    ------
+    ConfigError
+        With every column that needs the user's decision.
+    """
     cleaned, repairs, obstacles = _clean(table, settings)
     if repairs != Repairs():
         ignored = tuple((name, f"ignored, {why}") for name, why in repairs.left_out)

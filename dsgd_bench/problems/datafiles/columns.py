@@ -41,7 +41,13 @@ CODE = re.compile(r"0\d+")
 
 
 def find_notation(table: Table, settings: FileSettings) -> Notation:
-    """Return the notation of numbers that a binary file stores as text."""
+    """Return the notation of numbers that a binary file stores as text.
+
+    Raises
+    ------
+    ConfigError
+        If the decimal mark is ambiguous.
+    """
     if settings.decimal != "auto":
         return notation.declared_notation(settings.decimal)
     survey = notation.MarkSurvey()
@@ -104,7 +110,13 @@ def _is_measured(label: Column) -> bool:
 
 
 def parse_feature(table: Table, column: Column, settings: FileSettings) -> Column:
-    """Return a feature as numbers or sorted categories; a missing cell is NaN or ""."""
+    """Return a feature as numbers or sorted categories; a missing cell is NaN or "".
+
+    Raises
+    ------
+    ConfigError
+        If a cell is invalid, or too many categories are declared.
+    """
     if column.name in list_categorical(table, settings):
         return _declared_categories(table, column)
     if isinstance(column, NumberColumn) or holds_measurements(column):
@@ -113,7 +125,13 @@ def parse_feature(table: Table, column: Column, settings: FileSettings) -> Colum
 
 
 def parse_label(table: Table, settings: FileSettings) -> Column:
-    """Return the labels as sorted classes, or as numbers for regression."""
+    """Return the labels as sorted classes, or as numbers for regression.
+
+    Raises
+    ------
+    ConfigError
+        If a cell is missing or invalid, or the number of classes is unusable.
+    """
     column, task = table.label, settings.task
     fix = "set problem.label to the column with the classes"
     if column.name in list_categorical(table, settings):

@@ -36,7 +36,13 @@ BLOCKS = 16
 
 
 def read_npy(stream: BinaryIO, settings: FileSettings) -> Table:
-    """Read a matrix or a structured array as a table."""
+    """Read a matrix or a structured array as a table.
+
+    Raises
+    ------
+    ConfigError
+        If the file is damaged, or the array is not a table.
+    """
     with _reading():
         columns = _read_numeric_columns(stream)
         if not columns:
@@ -79,7 +85,13 @@ def _read_numeric_columns(stream: BinaryIO) -> list[NDArray[Any]]:
 
 
 def read_npz(stream: BinaryIO, settings: FileSettings) -> Table:
-    """Read the inputs and labels of an archive, or its only array as a table."""
+    """Read the inputs and labels of an archive, or its only array as a table.
+
+    Raises
+    ------
+    ConfigError
+        If the file is damaged or too large, or the arrays are missing or do not match.
+    """
     with _reading():
         archive = np.load(stream, allow_pickle=False)
         members = archive.zip.infolist()

@@ -23,13 +23,25 @@ def data_file(spec: ProblemSpec) -> str:
 
 
 def describe(spec: ProblemSpec) -> Reading | None:
-    """Return how a problem's data file is read; None if it has none."""
+    """Return how a problem's data file is read; None if it has none.
+
+    Raises
+    ------
+    ConfigError
+        If the file is missing or invalid.
+    """
     file = input_files.apply_redirects(data_file(spec))
     return _read(spec, Path(file)) if file else None
 
 
 def revision(spec: ProblemSpec, path: Path) -> int:
-    """Return `Reading.revision` for a problem's data file, or for a copy at `path`."""
+    """Return `Reading.revision` for a problem's data file, or for a copy at `path`.
+
+    Raises
+    ------
+    ConfigError
+        If a table is invalid.
+    """
     if detection.detect_format(path, FileSettings.encoding) in ("npz", "libsvm"):
         return 0
     reading = _read(spec, path)

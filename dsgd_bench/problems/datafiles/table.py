@@ -192,6 +192,12 @@ def select_columns(
     """Return the indices of the feature columns and of the label column.
 
     Columns with an empty name are ignored.
+
+    Raises
+    ------
+    ConfigError
+        If a setting names no single column, the label is dropped, or no feature
+        remains.
     """
     for key, wanted in (
         ("label", [settings.label]),

@@ -138,6 +138,11 @@ class TorchProblem(ProblemExtras):
         Seed of the initial model and of the module's random numbers.
     arguments : mapping, optional
         Keyword arguments of the user's function.
+
+    Raises
+    ------
+    ConfigError
+        If the module cannot be built or does not work with these data.
     """
 
     def __init__(  # noqa: PLR0913 (all of them define the problem)

@@ -101,6 +101,12 @@ def make_torch_problem(  # noqa: PLR0913 (every setting is an argument)
         ``"float32"`` or ``"float64"``. The parameters are converted to this type.
     device : Device
         Device that stores the module, data, model and gradient.
+
+    Raises
+    ------
+    ConfigError
+        If PyTorch is missing, the module cannot be built or used, or the settings or
+        data are invalid as in `dsgd_bench.problems.mlp`.
     """
     numpy_dtype = parse_dtype(dtype)
     build = partial(

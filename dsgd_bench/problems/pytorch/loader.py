@@ -35,6 +35,12 @@ def build_module(
         Seed of the generators that initialize the parameters.
     arguments : mapping, optional
         Further keyword arguments, which the study sets.
+
+    Raises
+    ------
+    ConfigError
+        If the function or class does not exist, raises an exception, or does not
+        return a module with real-valued parameters of one dtype on one device.
     """
     build = find_factory(name)
     available = {"shape": shape, "classes": classes}
@@ -74,7 +80,13 @@ def seed_python_and_numpy(seed: int) -> None:
 
 
 def find_factory(name: str) -> Callable[..., Any]:
-    """Return the function or class that the setting ``module`` names."""
+    """Return the function or class that the setting ``module`` names.
+
+    Raises
+    ------
+    ConfigError
+        If it does not exist or is not callable.
+    """
     if name in MODELS:
         return MODELS[name]
     if ":" not in name and not loader.is_pinned(name):

@@ -71,6 +71,8 @@ class Task(Protocol):
     ----------
     key : str
         The problem setting that names the task: ``module`` or ``workload``.
+    module : torch.nn.Module
+        The module, on the host.
     train, validation : Samples
         The data; `validation` may be None.
     labels : array of shape (samples,) or None

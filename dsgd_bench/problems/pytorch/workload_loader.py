@@ -29,7 +29,14 @@ _models_in_use: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
 def build_workload(
     name: str, arguments: Mapping[str, Any], seed: int, dtype: str
 ) -> tuple[Workload, UserCode]:
-    """Call a workload function with seeded generators, and validate its result."""
+    """Call a workload function with seeded generators, and validate its result.
+
+    Raises
+    ------
+    ConfigError
+        If the function does not exist, raises an exception, or returns anything other
+        than a usable `Workload` or a dict of its fields.
+    """
     function = find_workload(name)
     source = getattr(inspect.unwrap(function), "__code__", None)
     code = UserCode(name, source.co_filename if source else "")

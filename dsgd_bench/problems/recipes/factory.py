@@ -65,6 +65,11 @@ def make_image_problem(  # noqa: PLR0913 (every setting is an argument)
         ``"float32"`` or ``"float64"``.
     device : Device
         Device that stores the model and computes the gradients.
+
+    Raises
+    ------
+    ConfigError
+        If PyTorch or Pillow is missing, or the data are missing or damaged.
     """
     check_at_least(2, classes=classes or 2)
     if not os.path.exists(os.path.expanduser(path)) or not path:  # noqa: PTH110, PTH111 (Path's may raise)

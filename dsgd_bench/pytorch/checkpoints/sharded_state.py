@@ -19,7 +19,13 @@ def wrap_state(state: dict[str, Any], rank: int) -> dict[str, Any]:
 
 
 def unwrap_state(saved: Any, owner: Mapping[str, Any]) -> Any:
-    """Return the state in the result of `wrap_state`."""
+    """Return the state in the result of `wrap_state`.
+
+    Raises
+    ------
+    ConfigError
+        If `saved` is not from the same rank of equally sharded workers.
+    """
     try:
         (state,) = saved["param_groups"][0][f"rank{owner['rank']}"]
         size = state["size"]

@@ -49,7 +49,14 @@ def reshard(module: torch.nn.Module) -> list[Any]:
 
 
 def mesh_size(module: torch.nn.Module, rank: int, size: int) -> int | None:
-    """Return the number of ranks over which `module` is sharded; None if it is not."""
+    """Return the number of ranks over which `module` is sharded; None if it is not.
+
+    Raises
+    ------
+    ConfigError
+        Unless all trainable parameters are sharded over the same consecutive ranks,
+        and these are not all `size` ranks of the job.
+    """
     managed = {id(p) for owner in reshard(module) for p in owner.parameters()}
     named = dict(module.named_parameters())
     is_flattened = any(map(internals.is_flattened, named.values()))

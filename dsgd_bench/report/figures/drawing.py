@@ -186,7 +186,13 @@ class RenderedFigure:
 
 
 def draw(plan: FigurePlan, formats: Sequence[str] = ()) -> RenderedFigure:
-    """Write a figure as PNG and its data as CSV, and render SVG for the HTML page."""
+    """Write a figure as PNG and its data as CSV, and render SVG for the HTML page.
+
+    Raises
+    ------
+    OSError
+        If a file cannot be written.
+    """
     extra_files = [plan.path.with_suffix(f".{each}") for each in formats]
     with style.figure_style():
         if plan.dpi:

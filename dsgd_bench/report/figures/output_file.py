@@ -21,7 +21,13 @@ NO_TIMESTAMP = {".svg": {"Date": None}, ".pdf": {"CreationDate": None}}
 
 
 def check_extension(path: Path) -> None:
-    """Validate the extension of a ``--figure`` path before any work is done."""
+    """Validate the extension of a ``--figure`` path before any work is done.
+
+    Raises
+    ------
+    ConfigError
+        If the extension is not in `FORMATS`.
+    """
     if path.suffix not in FORMATS:
         raise ConfigError(
             f"--figure {path} cannot be written: its name must end in one of "
@@ -46,7 +52,13 @@ def write(path: Path, draw: "Callable[[], Figure]") -> None:
 
 
 def save(figure: "Figure", path: Path) -> None:
-    """Save a figure in the format given by the extension of `path`."""
+    """Save a figure in the format given by the extension of `path`.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be written.
+    """
     if path.suffix == ".pgf":
         from dsgd_bench.report.figures import pgf  # imports matplotlib
 

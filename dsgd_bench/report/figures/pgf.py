@@ -90,7 +90,13 @@ class LatexFreeRenderer(RendererPgf):
 
 
 def save(figure: "Figure", path: Path) -> None:
-    """Write a figure as PGF."""
+    """Write a figure as PGF.
+
+    Raises
+    ------
+    OSError
+        If the file cannot be written.
+    """
     renderer = LatexFreeRenderer(figure, path)
     figure.draw(renderer)
     size = figure.get_size_inches()

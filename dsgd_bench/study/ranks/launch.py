@@ -225,6 +225,11 @@ def find_launcher(program: str, python: str) -> str:
     An MPI library installed from a wheel puts its own launcher in the environment's
     ``bin``. Another library's launcher would start ranks that cannot see each other.
     Programs that are not an ``mpiexec`` are returned unchanged.
+
+    Raises
+    ------
+    LaunchError
+        If `rank_command` is an ``mpiexec`` and is in neither place.
     """
     if program not in MPIEXEC_NAMES:
         return program

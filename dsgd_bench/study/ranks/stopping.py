@@ -26,7 +26,13 @@ POLL_SECONDS = 0.5
 
 
 def may_be_stopped() -> bool:
-    """Return whether this process may be asked to stop."""
+    """Return whether this process may be asked to stop.
+
+    Raises
+    ------
+    ConfigError
+        See `job_end_time`.
+    """
     return bool(os.environ.get(STOP_VARIABLE)) or job_end_time() is not None
 
 
@@ -49,6 +55,11 @@ def check_job_not_ended() -> None:
 
     A shell can keep the variable from a job that has ended. Exit status 75 would then
     suggest that rerunning the command makes progress, but it never would.
+
+    Raises
+    ------
+    ConfigError
+        If the job's end time is in the past or is not a valid time.
     """
     end_time = job_end_time()
     if end_time is None or time.time() < end_time:
@@ -74,6 +85,11 @@ def is_stop_due(margin: float) -> bool:
     ----------
     margin : float
         Number of seconds before the end of the job at which to stop.
+
+    Raises
+    ------
+    ConfigError
+        See `job_end_time`.
     """
     name, end_time = os.environ.get(STOP_VARIABLE, ""), job_end_time()
     if name and Path(name).exists():

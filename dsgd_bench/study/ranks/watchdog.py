@@ -223,7 +223,13 @@ class HeartbeatMonitor:
         self._stall_timer = StallTimer()
 
     def __call__(self) -> None:
-        """Poll the files once."""
+        """Poll the files once.
+
+        Raises
+        ------
+        HangError
+            If no file has changed within the timeout.
+        """
         limit = SHUTDOWN_SECONDS if self._has_outcome() else self._limit
         states = [_file_state(path) for path in self._files]
         if states[0] == self._initial_state:

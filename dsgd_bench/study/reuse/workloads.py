@@ -89,6 +89,11 @@ def describe(trial: Trial, seed: int | None = None) -> WorkloadRecord:
     """Return the record of a trial's problem, by default for any seed.
 
     It is empty unless the user's code builds the problem.
+
+    Raises
+    ------
+    ConfigError
+        If the problem cannot be built.
     """
     digests = workload_record.list_problem_sources(trial)
     if not digests:
@@ -108,7 +113,13 @@ def describe(trial: Trial, seed: int | None = None) -> WorkloadRecord:
 
 
 def store(trial: Trial, folder: Path) -> None:
-    """Write the record of a trial that starts, if it runs any code of the user's."""
+    """Write the record of a trial that starts, if it runs any code of the user's.
+
+    Raises
+    ------
+    ConfigError
+        If a file has been edited during this command.
+    """
     if not trial.sources:
         return
     record, project = describe(trial), find_project(trial)

@@ -144,7 +144,13 @@ def format_tuning_command(submission: Submission, folder: Path) -> list[str]:
 
 
 def read_request(folder: Path) -> PlanRequest:
-    """Return the request of a job with its trials."""
+    """Return the request of a job with its trials.
+
+    Raises
+    ------
+    ConfigError
+        If the job's files are missing or damaged.
+    """
     path, trials = folder / REQUEST_FILE, job_snapshot.read_trials(folder)
     try:
         request = msgspec.convert(

@@ -78,7 +78,13 @@ class AverageTimings:
 
 
 def benchmark_averaging(fabric: "MpiFabric", options: AverageOptions) -> None:
-    """Compare pairwise averaging with raw MPI calls; rank 0 prints. Collective."""
+    """Compare pairwise averaging with raw MPI calls; rank 0 prints. Collective.
+
+    Raises
+    ------
+    ConfigError
+        If there are not exactly two ranks.
+    """
     if fabric.size != 2:
         raise ConfigError(
             f"the benchmark 'average' runs on 2 ranks, not {fabric.size}: start it as "

@@ -76,7 +76,13 @@ class ExchangeTimings:
 
 
 def benchmark_exchanges(fabric: "MpiFabric", options: ExchangeOptions) -> None:
-    """Compare implementations of intra-node exchanges; rank 0 prints. Collective."""
+    """Compare implementations of intra-node exchanges; rank 0 prints. Collective.
+
+    Raises
+    ------
+    ConfigError
+        If there are fewer than two ranks, or the ranks do not all share memory.
+    """
     from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 
     if fabric.size < 2:

@@ -72,7 +72,13 @@ class LinkOptions(BenchmarkOptions):
 
 
 def benchmark_links(fabric: "MpiFabric", options: LinkOptions) -> None:
-    """Time each traffic pattern on the links between the ranks; rank 0 prints."""
+    """Time each traffic pattern on the links between the ranks; rank 0 prints.
+
+    Raises
+    ------
+    ConfigError
+        If there is only one rank.
+    """
     from dsgd_bench.fabric.mpi.raw_traffic import time_patterns
 
     if fabric.size < 2:

@@ -115,6 +115,11 @@ def measure_flop_rate(
         bfloat16 so that the conversion time is negligible.
     multiply : callable, optional
         ``multiply(a, b, out)``; the default is the `matmul` of the built-in layers.
+
+    Raises
+    ------
+    ConfigError
+        If the precision is unknown, or not supported for this device and dtype.
     """
     if precision not in PRECISIONS:
         raise ConfigError(

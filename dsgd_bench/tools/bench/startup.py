@@ -117,7 +117,13 @@ class StartupTimings:
 
 
 def benchmark_startup(_: None, options: StartupOptions) -> None:
-    """Alternate import-only launches and one-step trials; print the results."""
+    """Alternate import-only launches and one-step trials; print the results.
+
+    Raises
+    ------
+    LaunchError
+        If ranks cannot be started, or a trial fails.
+    """
     setup = {
         "Trial": "one step of AllReduce-SGD, quadratic, 10 parameters; no report",
         "Command": "dsgd-bench run with that trial, the preflight and the report",

@@ -105,7 +105,13 @@ class StepTimings:
 
 
 def benchmark_steps(fabric: "MpiFabric", options: StepOptions) -> None:
-    """Compare steps with raw MPI on a small problem; rank 0 prints. Collective."""
+    """Compare steps with raw MPI on a small problem; rank 0 prints. Collective.
+
+    Raises
+    ------
+    ConfigError
+        If there are not exactly two ranks.
+    """
     from dsgd_bench.fabric.mpi.raw_averaging import RawAllReduce, RawPairAverage
     from dsgd_bench.fabric.mpi.shared_memory_fabric import create_host_fabric
 

@@ -86,7 +86,13 @@ class TransportTimings:
 
 
 def benchmark_transports(fabric: "MpiFabric", options: TransportOptions) -> None:
-    """Time averaging, exchange and all-reduce on each transport; rank 0 prints."""
+    """Time averaging, exchange and all-reduce on each transport; rank 0 prints.
+
+    Raises
+    ------
+    ConfigError
+        If there are not exactly two ranks, or a requested GPU is unavailable.
+    """
     if fabric.size != 2:
         raise ConfigError(
             f"the benchmark 'transports' runs on 2 ranks, not {fabric.size}: start it "

@@ -83,7 +83,13 @@ class SearchTimings:
 
 
 def benchmark_tuning(_: None, options: TuningOptions) -> None:
-    """Alternate full trials and search runs; print the results."""
+    """Alternate full trials and search runs; print the results.
+
+    Raises
+    ------
+    LaunchError
+        If a trial fails.
+    """
     setup = {
         "Trial": f"{WORKERS} workers, {STEPS} steps, MLP on digits, {SNAPSHOTS} "
         f"snapshots, target loss {TARGET_LOSS}",

@@ -60,7 +60,13 @@ BYTES_PER_PARAMETER = 2 * 12 * 4
 
 
 def parse_fitting_parameters(text: str) -> int:
-    """Parse a parameter count."""
+    """Parse a parameter count.
+
+    Raises
+    ------
+    ConfigError
+        If it is invalid, or the benchmark would exceed the available memory.
+    """
     parameters, available = parse_parameters(text), environment.available_memory()
     if available and parameters * BYTES_PER_PARAMETER > available:
         raise ConfigError(

@@ -15,7 +15,13 @@ from dsgd_bench.tools.bundles.bundle_unpacking import read_checksums
 
 
 def list_earlier_traces(out: Path) -> set[str]:
-    """Return the checksums of the traces in the bundle `out`, if it exists."""
+    """Return the checksums of the traces in the bundle `out`, if it exists.
+
+    Raises
+    ------
+    ConfigError
+        If `out` is a file with any other content.
+    """
     if not out.is_file() or not out.stat().st_size:
         return set()
     checksums = read_checksums(out)

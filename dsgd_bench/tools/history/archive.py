@@ -239,6 +239,11 @@ def read_archive(path: Path, selectors: Sequence[str] = ()) -> RunSet:
     ----------
     selectors : sequence of str
         Selectors, each a date prefix, a commit prefix or a host name.
+
+    Raises
+    ------
+    TraceError
+        If the file is not a supported archive, or no run matches.
     """
 
     def matches(*values: str) -> bool:

@@ -83,7 +83,13 @@ class RunSet:
 
 @np.errstate(all="ignore")  # damaged traces can contain infinities
 def read_runs(folder: Path) -> RunSet:
-    """Read every trial under a results folder."""
+    """Read every trial under a results folder.
+
+    Raises
+    ------
+    TraceError
+        If there is no finished or failed trial, or a run is from a user's own loop.
+    """
     runs: list[RunMetrics] = []
     states: list[TrialOutcome] = []
     traces: dict[str, Path] = {}

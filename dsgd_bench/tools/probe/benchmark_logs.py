@@ -117,7 +117,13 @@ class _UnusedRunError(ConfigError):
 
 
 def read_log(path: Path) -> BenchmarkLog:
-    """Read the runs in a file."""
+    """Read the runs in a file.
+
+    Raises
+    ------
+    ConfigError
+        If the file has no supported run, or one is truncated or has wrong results.
+    """
     try:
         text = user_text.read_export(path, limit=MAX_LOG_BYTES)
     except ConfigError as error:

@@ -122,6 +122,11 @@ class ProfileImport:
             Logs whose point-to-point runs are between two nodes, and within one node.
         layout : (int, int), optional
             Numbers of ranks and nodes of the runs whose output does not state them.
+
+        Raises
+        ------
+        ConfigError
+            If a log is invalid, or the logs determine no bandwidth.
         """
         runs = {INTER_NODE: self._read(paths), INTRA_NODE: self._read(intra_node_paths)}
         collectives = self._collectives(runs, layout)

@@ -52,7 +52,14 @@ MEMORY_FRACTION = 0.8
 
 
 class Probe:
-    """One rank of a probe run; the constructor is collective."""
+    """One rank of a probe run; the constructor is collective.
+
+    Raises
+    ------
+    ConfigError
+        If there is only one rank, the vectors do not fit in memory, or the profile
+        cannot be written.
+    """
 
     def __init__(self, fabric: "MpiFabric", options: ProbeOptions) -> None:
         if fabric.size < 2:

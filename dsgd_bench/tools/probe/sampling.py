@@ -47,6 +47,11 @@ class ProbeOptions:
         Whether to print the minimum, the maximum and the number of samples.
     output : Path
         Destination of the profile.
+
+    Raises
+    ------
+    ConfigError
+        If the sizes give fewer than two distinct vector lengths, too few for a fit.
     """
 
     sizes: tuple[int, ...]

@@ -81,6 +81,11 @@ class RecordedRun:
     slowdowns : list of float
         Slowdown factor of each worker: its median gradient time plus its mean injected
         delay, divided by the median of the other workers' median gradient times.
+
+    Raises
+    ------
+    TraceError
+        If the trace does not exist, or if required data is missing or invalid.
     """
 
     def __init__(self, path: Path) -> None:

@@ -191,6 +191,11 @@ def permit_plugins(trace: Trace, *, run_plugins: bool) -> None:
 
     A replay uses recorded times, so it needs no problem, optimizer or slowdown.
     Code that a study has named in this process needs no further permission.
+
+    Raises
+    ------
+    ConfigError
+        If a plug-in is needed and not allowed, or its source is missing.
     """
     for name in algorithm_plugins(trace.trial.algorithm):
         if loader.is_trusted(name):

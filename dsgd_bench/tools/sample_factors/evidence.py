@@ -58,6 +58,11 @@ class Evidence:
         fp16. The codec of that name rounds no more than the baseline does.
     reference : Path
         The folder of the reference table.
+
+    Raises
+    ------
+    ConfigError
+        If a file cannot be read or is damaged.
     """
 
     def __init__(

@@ -70,7 +70,13 @@ class Ladder:
         return [self.rungs[r] for r in sorted(self.rungs) if self.rungs[r].losses]
 
     def check(self) -> None:
-        """Reject a ladder of `FIRST_RUNGS` from which no sample factor can be read."""
+        """Reject a ladder of `FIRST_RUNGS` from which no sample factor can be read.
+
+        Raises
+        ------
+        ConfigError
+            If the baseline diverges, or its loss does not fall with the budget.
+        """
         for rung in (0, HALF_RUNG):
             if failure := self.rungs[rung].failure:
                 raise ConfigError(f"the baseline, AllReduce-SGD, {failure}")

@@ -54,7 +54,13 @@ def global_batch(trial: Trial) -> int:
 
 
 def inspect_workload(trial: Trial) -> WorkloadSizes:
-    """Build a trial's problem and describe it."""
+    """Build a trial's problem and describe it.
+
+    Raises
+    ------
+    ConfigError
+        If the problem cannot be built, or has no validation loss.
+    """
     problem, measure = problems.make_for(trial), VALIDATION_ONLY
     try:
         prepare_for_target(problem, measure)
@@ -71,7 +77,13 @@ def inspect_workload(trial: Trial) -> WorkloadSizes:
 
 
 def for_final_loss(trial: Trial, workload: WorkloadSizes) -> Trial:
-    """Return a trial with its budget in steps, and its validation loss evaluated."""
+    """Return a trial with its budget in steps, and its validation loss evaluated.
+
+    Raises
+    ------
+    ConfigError
+        If the budget is only in seconds or too short, or the schedule cannot be fitted.
+    """
     limits = step_limits(trial, workers_of(trial), workload.samples)
     if not limits:
         raise ConfigError(

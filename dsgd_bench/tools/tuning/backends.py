@@ -71,7 +71,13 @@ class MpiBackend:
     name: ClassVar[Backend] = "mpi"
 
     def run(self, trial: Trial, limit: float) -> RunResult:
-        """Train for at most `limit` seconds."""
+        """Train for at most `limit` seconds.
+
+        Raises
+        ------
+        LaunchError
+            If the run fails or is stopped.
+        """
         if limit < (trial.budget.seconds or math.inf):
             budget = structs.replace(trial.budget, seconds=max(limit, 1e-3))
             trial = structs.replace(trial, budget=budget)

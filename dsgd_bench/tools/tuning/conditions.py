@@ -33,7 +33,13 @@ def condition_of(trial: Trial) -> dict[str, Any]:
 
 
 def condition_labels(trials: Sequence[Trial]) -> list[str]:
-    """Return a label for each trial's condition; it is empty if there is only one."""
+    """Return a label for each trial's condition; it is empty if there is only one.
+
+    Raises
+    ------
+    ConfigError
+        See `distinguishing_keys`.
+    """
     conditions = [condition_of(trial) for trial in trials]
     keys = distinguishing_keys(conditions)
     labels = [
@@ -69,7 +75,13 @@ def _values(condition: Mapping[str, Any], keys: Sequence[str]) -> Hashable:
 
 
 def distinguishing_keys(conditions: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return few keys whose values select each condition and no other."""
+    """Return few keys whose values select each condition and no other.
+
+    Raises
+    ------
+    ConfigError
+        If two conditions differ only in keys that one of them does not set.
+    """
     distinct = list({repr(condition): condition for condition in conditions}.values())
 
     def suffice(keys: Sequence[str]) -> bool:

@@ -28,7 +28,13 @@ MIN_EXCHANGES = 10
 
 
 def declared_space(trial: Trial) -> tuple[dict[str, Range], list[Settings]]:
-    """Return the ranges and the starts that a trial's algorithm declares."""
+    """Return the ranges and the starts that a trial's algorithm declares.
+
+    Raises
+    ------
+    ConfigError
+        If the search space is invalid, or its function raises an exception.
+    """
     algorithm = ALGORITHMS[trial.algorithm.kind]
     try:
         space = algorithm.search_space
@@ -148,7 +154,13 @@ def _number_type(type_: Any) -> inspect.IntType | inspect.FloatType | None:
 
 
 def read_range(limits: Any, declared: Range | None, type_: Any, where: str) -> Range:
-    """Return the range that the study gives for a setting of the given type."""
+    """Return the range that the study gives for a setting of the given type.
+
+    Raises
+    ------
+    ConfigError
+        If `limits` are not two valid values in ascending order.
+    """
     if not isinstance(limits, list) or len(limits) != 2:
         raise ConfigError(
             f"{where} is {schema.format_value(limits)} but must be a range: write "

@@ -101,6 +101,8 @@ class GroupGradient:
 
     Parameters
     ----------
+    group : RankGroup
+        The ranks, with their `vectors` set.
     batch : int
         The mini-batch size of the whole worker.
 

@@ -58,7 +58,13 @@ def _trained_parameters(problem: Problem) -> Parameters:
 def build_optimizers(
     spec: OptimizerSpec, problem: Problem, parameters: Parameters
 ) -> list[Optimizer]:
-    """Return optimizers that together update each of `parameters` once."""
+    """Return optimizers that together update each of `parameters` once.
+
+    Raises
+    ------
+    ConfigError
+        If the class or function does not exist, rejects its options, or fails.
+    """
     build = _find(spec.kind, torch.optim, Optimizer, "optimizer")
     options = dict(spec.options)
     decay_factor = options.pop(DECAY_FACTOR, 1)
@@ -134,7 +140,14 @@ def _muon_with_adamw(
 
 
 def build_scheduler(spec: ScheduleSpec, optimizer: Optimizer) -> Any:
-    """Return the scheduler of one optimizer."""
+    """Return the scheduler of one optimizer.
+
+    Raises
+    ------
+    ConfigError
+        If the class or function does not exist, rejects its options, or fails, or if
+        the scheduler needs a metric.
+    """
     table = "optimizer.schedule"
     build = _find(spec.kind, lr_scheduler, lr_scheduler.LRScheduler, table)
     options = _checked_options(build, spec.options, table)

@@ -38,6 +38,12 @@ class FlatOptimizer:
     ----------
     lr_factor : float
         Multiplier of all learning rates, which the optimizers' groups do not show.
+
+    Raises
+    ------
+    ConfigError
+        If an optimizer needs a closure, wraps another one, or has a trainable parameter
+        that is not in `parameters`.
     """
 
     def __init__(

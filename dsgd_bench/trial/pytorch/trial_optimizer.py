@@ -33,6 +33,11 @@ class TorchOptimizer(UntimedOptimizer):
         This rank's checkpointed state, if the trial may be stopped and resumed.
     round_samples : int
         Samples of one round: the batch size times the number of workers.
+
+    Raises
+    ------
+    ConfigError
+        If the optimizer or the scheduler cannot be built or is not supported.
     """
 
     def __init__(
@@ -118,7 +123,13 @@ class TorchOptimizer(UntimedOptimizer):
 
 
 def dry_run(settings: OptimizerSpec, problem: Problem, *, steps: bool = True) -> None:
-    """Build a trial's optimizers and schedulers, and take one step if `steps`."""
+    """Build a trial's optimizers and schedulers, and take one step if `steps`.
+
+    Raises
+    ------
+    ConfigError
+        If that fails.
+    """
     optimizer, x = TorchOptimizer(settings, problem), problem.initial()
     if not steps:
         return

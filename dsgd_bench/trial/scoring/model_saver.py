@@ -50,6 +50,11 @@ class ModelSaver:
         """Write a model, unless one from an earlier evaluation point is written.
 
         Every rank must call this; `x` is None on all ranks but the one that writes.
+
+        Raises
+        ------
+        TraceError
+            If the file cannot be written.
         """
         if point >= self._earliest.get(candidate, point + 1):
             return

@@ -27,6 +27,12 @@ def align(
     """Return two sets of runs in which the chosen trials match by their nodes.
 
     A job with faulty hosts also matches a smaller, later job that may leave them out.
+
+    Raises
+    ------
+    ConfigError
+        If both have a benchmark's results, but none of the same definition or number
+        of nodes.
     """
     earlier, later = (
         {*map(version_of, run_set.runs)} - {0} for run_set in (before, after)

@@ -56,6 +56,11 @@ class Cluster:
         A trial whose ranks, algorithm and network a timing run replaces.
     persistence : float
         Number of consecutive gradients that have the same slowdown.
+
+    Raises
+    ------
+    ConfigError
+        If the conditions are invalid.
     """
 
     def __init__(self, conditions: Conditions) -> None:

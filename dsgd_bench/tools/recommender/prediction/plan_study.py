@@ -80,7 +80,13 @@ def study_settings(
 
 
 def write_timing_study(cluster: Cluster, prediction: Prediction, folder: Path) -> Path:
-    """Write the study that measures a plan's step time on MPI."""
+    """Write the study that measures a plan's step time on MPI.
+
+    Raises
+    ------
+    TraceError
+        If the file cannot be written.
+    """
     plan, ranks = prediction.plan, prediction.plan.layout.ranks
     nbytes = _float32_bytes(cluster, plan.method)
     header = HEADER.format(

@@ -54,7 +54,13 @@ class PredictedCell(WinnerCell):
 def predict_map(
     given: Conditions, axes: Mapping[str, Sequence[float]]
 ) -> tuple[WinnerMap, Coordinates]:
-    """Return the winners on a grid, and the position of the `given` conditions."""
+    """Return the winners on a grid, and the position of the `given` conditions.
+
+    Raises
+    ------
+    ConfigError
+        If an axis contradicts the conditions, or a cell cannot be simulated.
+    """
     values = condition_studies.map_values(given, axes)
     (x_axis, y_axis), predictor = values, Predictor(given)
     if conditions.has_estimated_gradient_time(given) and given.global_batch:

@@ -129,7 +129,13 @@ class Forecast:
 
 
 class Predictor:
-    """Gives the baseline and every algorithm the same search."""
+    """Gives the baseline and every algorithm the same search.
+
+    Raises
+    ------
+    ConfigError
+        If an efficiency file or a setting of `conditions` is invalid.
+    """
 
     def __init__(self, conditions: Conditions) -> None:
         self.evidence = Evidence(conditions.efficiency, conditions.precision or "fp32")
@@ -138,7 +144,13 @@ class Predictor:
         self._options, self._timer = Options(self.evidence), Timer()
 
     def forecast(self, conditions: Conditions) -> Forecast:
-        """Search every algorithm, including those without a sample factor."""
+        """Search every algorithm, including those without a sample factor.
+
+        Raises
+        ------
+        ConfigError
+            If the conditions are invalid, or the model fits nowhere.
+        """
         search = self._start(conditions)
         baseline, *others = self._baselines(search)
         predictions: list[Prediction] = []

@@ -233,7 +233,13 @@ def _signature(body: bytes) -> bytes:
 
 
 def check_replaceable(path: Path) -> None:
-    """Protect every existing file but an unedited script that `write` wrote."""
+    """Protect every existing file but an unedited script that `write` wrote.
+
+    Raises
+    ------
+    ConfigError
+        If writing to `path` could lose something.
+    """
     try:
         first_line, _, body = files.read_bytes(path).partition(b"\n")
     except FileNotFoundError:

@@ -55,7 +55,13 @@ class Timer:
         self._states: dict[bytes, SteadyState] = {}
 
     def time(self, cluster: Cluster, plan: Plan) -> SteadyState:
-        """Return a plan's steady state; its step is one `Plan.global_batch`."""
+        """Return a plan's steady state; its step is one `Plan.global_batch`.
+
+        Raises
+        ------
+        ConfigError
+            If the algorithm cannot run with these settings and workers.
+        """
         method, layout = plan.method, plan.layout
         # Only the last micro-batch overlaps with the all-reduce.
         passes = plan.batch.accumulation if method.overlaps else 1

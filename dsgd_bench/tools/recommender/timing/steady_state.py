@@ -117,7 +117,13 @@ class Work:
 
 
 def measure(trial: Trial, work: Work) -> SteadyState:
-    """Return the steady state of a trial's algorithm on its network."""
+    """Return the steady state of a trial's algorithm on its network.
+
+    Raises
+    ------
+    ConfigError
+        If the algorithm cannot run.
+    """
     network = cast(NetworkSpec, trial.network)
     trial = structs.replace(
         trial,
