@@ -231,16 +231,7 @@ class Race:
             arms = [Arm(form, level + x) for x in steps if abs(level + x) <= MAX_LEVEL]
         if form.is_hook:
             arms.append(self._find_uncompressed(side, leader))
-        others = []
-        # A leader that cannot reach the target has refuted its prediction.
-        has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
-        # It may also owe its place to a lucky probe, so its measured speed counts.
-        expected = form.samples * max(form.pace, self._paces.get(form, 0.0))
-        for other in list_best_of_families(side.forms):
-            is_close = other.seconds <= CLOSE_FACTOR * expected < math.inf
-            may_win = is_close or has_lost or other.is_required
-            if other.family != form.family and may_win:
-                others.append(other)
+        others = self._list_other_algorithms(side, leader)
         family = [other for other in side.forms if other.family == form.family]
         family.sort(key=lambda other: other.accumulation)
         index = family.index(form)
@@ -253,6 +244,25 @@ class Race:
                 others.append(other)
         # A rate that is too high or too low for the leader is likely so for the others.
         return arms + [Arm(x, level if x.has_open_rate else 0) for x in others]
+
+    def _list_other_algorithms(self, side: Side, leader: Arm) -> list[Form]:
+        """Return one form of each other algorithm that could beat a leader."""
+        form, forms = leader.form, sort_by_time(side.forms)
+        # If the leader needs a smaller batch than predicted, so will the others.
+        predicted = next(other for other in forms if other.family == form.family)
+        if form.accumulation < predicted.accumulation:
+            forms = [x for x in forms if x.accumulation <= form.accumulation]
+        # A leader that cannot reach the target has refuted its prediction.
+        has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
+        # It may also owe its place to a lucky probe, so its measured speed counts.
+        expected = form.samples * max(form.pace, self._paces.get(form, 0.0))
+        others = []
+        for other in list_best_of_families(forms):
+            is_close = other.seconds <= CLOSE_FACTOR * expected < math.inf
+            may_win = is_close or has_lost or other.is_required
+            if other.family != form.family and may_win:
+                others.append(other)
+        return others
 
     def _find_uncompressed(self, side: Side, hook: Arm) -> Arm:
         """Return the best arm without the hook, whose need for samples is a guess."""
