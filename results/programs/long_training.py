@@ -25,17 +25,17 @@ from loss_runs.records import append_records, read_records
 from result_files import DATA, ROOT, markdown
 from two_hosts import emulate_hosts, join_comments, read_sides, run_on_hosts
 
-BANDWIDTH = "200mbit"
-"""The rate at which the model's 120,768 floats take four gradients of 4.8 ms."""
+BANDWIDTH = "120mbit"
+"""The rate at which the model's 120,768 floats take four gradients of 8 ms."""
 
-STEPS = 6400
+STEPS = 4800
 LENGTH_RATIO = 10
 """The least ratio of the script's `STEPS` to those of plain DDP in the race."""
 
 TUNING_SEED, SEEDS = 100, (101, 102, 103)
 """The seeds of the script, which the sweep does not use."""
 
-FIRST_RATE, WEIGHT_DECAY = 0.008, 0.01
+FIRST_RATE, WEIGHT_DECAY = 0.004, 0.01
 LENGTH_FACTOR, MAX_LENGTHS = 1.2, 5
 
 WORKLOAD = "long_training_runs.model:make"
