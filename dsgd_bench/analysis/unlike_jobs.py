@@ -106,7 +106,9 @@ def _identify_job(run: RunMetrics) -> Hashable:
     names = [str(variables[name]) for name in JOB_VARIABLES if name in variables]
     if run.interruptions:  # it has run in several jobs
         names += ["resumed", run.trial.id]
-    elif run.progress:  # the trials of one command share the preflight of the first
+    elif run.progress and not run.trial.cell.role:
+        # The trials of one command share the preflight of the first. Each run of a race
+        # has its own, and is repeated if it is slow on the same hosts.
         names.append(str(run.progress.get("trial") or run.trial.id))
     return rings.read_hosts(run), _select_mpi_settings(run), *names
 

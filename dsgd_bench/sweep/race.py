@@ -115,6 +115,19 @@ class Side:
         if self.forms and self.leader is None:
             self.leader = Arm(sort_by_time(self.forms)[0])
 
+    @property
+    def proven_accumulation(self) -> float:
+        """The leader's accumulation if it is less than predicted, or else infinity.
+
+        Large batches then cost more samples than predicted, for every algorithm.
+        """
+        if self.leader is None:
+            return math.inf
+        form = self.leader.form
+        predicted, *_ = sort_by_time(x for x in self.forms if x.family == form.family)
+        is_less = form.accumulation < predicted.accumulation
+        return form.accumulation if is_less else math.inf
+
 
 @dataclass
 class Race:
@@ -141,6 +154,7 @@ class Race:
     _paces: dict[Form, float] = field(default_factory=dict)
     _leaders: Sequence[Arm] = ()
     _spread: float = ASSUMED_SPREAD
+    _proven_accumulation: float = math.inf
 
     def compare(self, all_reduce: Side, rivals: Side, min_seeds: int) -> Stage[None]:
         """Add rounds until the speedup is precise enough, or too costly to refine.
@@ -178,6 +192,7 @@ class Race:
         self._spread = self._measure_spread()
         yield from together(self._settle(side, count) for side in sides)
         self._leaders = [side.leader for side in sides if side.leader]
+        self._proven_accumulation = min(side.proven_accumulation for side in sides)
 
     def _settle(self, side: Side, count: int) -> Stage[None]:
         # Small differences between misses could otherwise lead in a circle.
@@ -246,22 +261,22 @@ class Race:
         return arms + [Arm(x, level if x.has_open_rate else 0) for x in others]
 
     def _list_other_algorithms(self, side: Side, leader: Arm) -> list[Form]:
-        """Return one form of each other algorithm that could beat a leader."""
-        form, forms = leader.form, sort_by_time(side.forms)
-        # If the leader needs a smaller batch than predicted, so will the others.
-        predicted = next(other for other in forms if other.family == form.family)
-        if form.accumulation < predicted.accumulation:
-            forms = [x for x in forms if x.accumulation <= form.accumulation]
+        """Return the forms of the other algorithms that could beat a leader."""
+        form = leader.form
         # A leader that cannot reach the target has refuted its prediction.
         has_lost = all(x.is_miss and not x.can_extend for x in self.attempts[leader])
         # It may also owe its place to a lucky probe, so its measured speed counts.
         expected = form.samples * max(form.pace, self._paces.get(form, 0.0))
+        small = [x for x in side.forms if x.accumulation <= self._proven_accumulation]
         others = []
-        for other in list_best_of_families(forms):
+        for other in list_best_of_families(side.forms):
             is_close = other.seconds <= CLOSE_FACTOR * expected < math.inf
             may_win = is_close or has_lost or other.is_required
-            if other.family != form.family and may_win:
-                others.append(other)
+            if other.family == form.family or not may_win:
+                continue
+            others.append(other)
+            if other.accumulation > self._proven_accumulation:
+                others += sort_by_time(x for x in small if x.family == other.family)[:1]
         return others
 
     def _find_uncompressed(self, side: Side, hook: Arm) -> Arm:

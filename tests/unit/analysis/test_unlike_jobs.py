@@ -158,3 +158,14 @@ def test_other_hosts_with_another_batch_cannot_be_compared(cluster, batch, hosts
 def test_unlike_jobs_are_not_called_healthy():
     study, _ = analyze("benchmark", "requeue", SLOWER["all gradients"][0])
     assert any("Health: uneven between jobs" in x.text for x in study.overview.notes)
+
+
+@pytest.mark.parametrize(("role", "is_split"), [("", True), ("leader", False)])
+def test_the_runs_of_a_race_are_one_job_despite_their_own_preflights(role, is_split):
+    usual = in_job(NEW, make_runs("adpsgd", 1.0, 1.0))
+    slow = in_job(SLOWER["same hosts"][0], make_runs("allreduce", 3.0))
+    runs = []
+    for run in usual + slow:
+        trial = replace(run.trial, cell=structs.replace(run.trial.cell, role=role))
+        runs.append(replace(run, trial=trial, progress={"thread": False}))
+    assert bool(find_slower_jobs(runs)) == is_split

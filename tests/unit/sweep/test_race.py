@@ -394,3 +394,14 @@ def test_a_leader_that_is_slower_than_its_probe_gets_further_challengers():
 
     model = Model(transfers={"sgp": 0.004}, alter=alter_race("adpsgd", slow_down))
     assert len(list_leaders(model.answer(TWO_RIVALS), "sgp")) == 4
+
+
+@pytest.mark.parametrize(("critical_batch", "counts"), [(16, {2, 4}), (256, {4})])
+def test_challengers_try_the_smaller_batch_that_all_reduce_needs(
+    critical_batch, counts
+):
+    transfers = {"allreduce": 0.032, "sgp": 0.016, "adpsgd": 0.032}
+    model = Model(critical_batch=critical_batch, transfers=transfers)
+    model.answer(SLOW_LINKS | TWO_RIVALS | {"forms.always": ["adpsgd"]})
+    tried = model.list_trials(Purpose.RACE, "adpsgd")
+    assert {trial.compute.accumulation for trial in tried} == counts
