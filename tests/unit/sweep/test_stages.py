@@ -1,6 +1,8 @@
 """The loop that drives a stage, and the sharing of batches."""
 
-from dsgd_bench.sweep.stages import Batch, Purpose, drive, together
+import math
+
+from dsgd_bench.sweep.stages import Batch, Purpose, Run, drive, together
 
 
 def double(*values):
@@ -28,3 +30,9 @@ def test_a_stage_ends_at_the_first_batch_without_runs():
     asked = []
     assert drive(double(1, 2), asked.append) is None
     assert len(asked) == 1
+
+
+def test_a_run_that_diverges_late_has_no_earlier_loss():
+    curve = [(0, 4.0), (100, 2.0), (200, 1.0)]
+    assert Run(curve=curve).find_loss(50) == 3.0
+    assert Run(curve=[*curve, (300, math.inf)]).find_loss(50) == math.inf

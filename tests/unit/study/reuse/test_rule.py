@@ -20,6 +20,7 @@ from dsgd_bench.study import driver, plan
 from dsgd_bench.study.reuse import review, rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.trace import revision
+from dsgd_bench.trace.workload_record import WorkloadRecord
 from tests.support.runs import synthetic
 
 STUDY = {
@@ -126,6 +127,14 @@ def test_an_edit_moves_the_answer_before_a_plan_starts(name, monkeypatch, capsys
     assert "1 stored pilot run and 1 trial cannot count, because " in moved
     assert f"{name} has changed" in moved
     assert "restored 1 pilot run and 1 trial" in restored
+
+
+def test_a_file_that_only_the_training_reads_counts(tmp_path, monkeypatch):
+    monkeypatch.setattr(workloads, "describe", lambda *_: WorkloadRecord())
+    monkeypatch.setattr(workloads, "find_project", lambda _: tmp_path)
+    (tmp_path / "late.txt").write_text("edited")
+    stored = WorkloadRecord(has_files=True, files={"late.txt": 64 * "0"})
+    assert workloads.find_change(None, stored) == "late.txt has changed"
 
 
 @pytest.mark.usefixtures("project")
