@@ -30,7 +30,7 @@ def estimate_sharing_cost(trace: "Trace") -> float | None:
     requested = work * compute.seconds * compute.accumulation
     requested += np.nan_to_num(trace["injected_asked"])
     durations = np.nan_to_num(trace["duration"])
-    if facts.keeps_step:
+    if facts.keeps_step or facts.balances:  # no rank ends a step before the others
         ideal, actual = requested.max(axis=0).sum(), durations.sum(axis=1).max()
     else:
         ideal, actual = requested.sum(), durations.sum()

@@ -25,7 +25,12 @@ class DelayedTrace(dict):
 
 
 @pytest.mark.parametrize(
-    ("kind", "ideal"), [("allreduce", np.full((2, 2), 2.0)), ("adpsgd", 1 + DELAYS)]
+    ("kind", "ideal"),
+    [
+        ("allreduce", np.full((2, 2), 2.0)),
+        ("allreduce-balanced", np.full((2, 2), 2.0)),
+        ("adpsgd", 1 + DELAYS),
+    ],
 )
 def test_waiting_for_a_delay_is_no_cost(kind, ideal):
     assert estimate_sharing_cost(DelayedTrace(kind, 1.2 * ideal)) == pytest.approx(1.2)
