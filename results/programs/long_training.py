@@ -109,9 +109,7 @@ def read_advice(script: Task) -> tuple[list[Side], list[Task]]:
     for (config, code), speedup in zip(printed, (1.0, result.speedup), strict=True):
         task = apply_changes(script, config.name, code)
         over_plain = result.plain.all_reduce_speedup * speedup
-        sides.append(
-            Side(task.name, round(over_plain, 3), round(speedup, 3), task.steps)
-        )
+        sides.append(Side(task.name, over_plain, speedup, task.steps))
         tasks.append(task)
     return sides, tasks
 
