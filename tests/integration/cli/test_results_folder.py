@@ -173,7 +173,7 @@ def test_each_model_keeps_its_latest_settings(capsys):
 
 
 def list_targets(runs):
-    return {find_target(run.trial) for run in runs.rows}
+    return {find_target(run.trial) for run in runs.runs}
 
 
 @pytest.mark.slow

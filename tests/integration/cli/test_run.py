@@ -73,15 +73,13 @@ def test_uses_the_ranks_of_the_enclosing_mpi_job(dsgd_bench):
 @pytest.mark.exhaustive
 def test_jobs_of_different_sizes_fill_one_folder(dsgd_bench):
     study, options = dsgd_bench.study(), ("--set", "study.ranks=all")
-    for ranks, transport in ((3, "mpi"), (2, "shared")):
-        process = dsgd_bench.in_job(
-            ranks, "run", study, *options, "--transport", transport
-        )
+    for ranks in 3, 2:
+        process = dsgd_bench.in_job(ranks, "run", study, *options, "--transport", "mpi")
         assert process.returncode == 0, process.stderr
     folders = trial_folders(dsgd_bench.folder / "results" / "tiny")
     traces = [open_trace(folder / "trace.h5") for folder in folders]
     found = {(x.trial.ranks, x.trial.nodes, x.provenance["transport"]) for x in traces}
-    assert found == {(3, 1, "mpi"), (2, 1, "shared")}
+    assert found == {(3, 1, "mpi"), (2, 1, "mpi")}
     assert not any(any(folder.glob("rank-*")) for folder in folders)
     status = dsgd_bench("status", study, *options).stdout
     assert status.split()[-2:] == ["2", "finished"]

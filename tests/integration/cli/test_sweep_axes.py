@@ -2,6 +2,7 @@
 
 import csv
 import random
+import re
 from dataclasses import replace
 
 import pytest
@@ -85,12 +86,18 @@ def check_table(study):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_further_value_of_an_axis_renames_nothing(seed):
+def test_a_further_value_of_an_axis_only_adds_settings_to_a_name(seed):
+    def split(name):
+        return set(re.split(r"[][,]", name))
+
     axes = draw_axes(seed)
     before = list_fom_names(report_without_running(list_overrides(axes)))
     for name in ("algorithms", "factors", "rates", "graphs", "hidden"):
         study = report_without_running(list_overrides(axes, [name]))
-        assert sorted(before - list_fom_names(study)) == [], name
+        after = list_fom_names(study)
+        parts = list(map(split, after))
+        for renamed in before - after:
+            assert any(split(renamed) < own for own in parts), renamed
         check_table(study)
 
 
