@@ -7,9 +7,8 @@ resumes after an interruption. To measure again, delete build/finetune.
 
 The study ``finetune`` runs on two emulated hosts, each on its own core. The changes
 that its report prints for each side are then pasted into `finetune_rank`, which has the
-trial's optimizer and schedule. DDP tries the learning rate of the sweep's best
-all-reduce and two neighbors on one seed, and both sides are then timed on three other
-seeds.
+trial's optimizer and schedule. DDP searches its learning rate on one seed, from that of
+the sweep's best all-reduce, and both sides are then timed on three other seeds.
 """
 
 import json
@@ -36,8 +35,11 @@ BANDWIDTH = "1gbit"
 TUNING_SEED, SEEDS = 100, (101, 102, 103)
 """The seeds of the script, which the sweep does not use."""
 
-RATE_FACTORS = 1 / math.sqrt(2), 1, math.sqrt(2)
-"""DDP's learning rates, relative to that of the sweep's all-reduce."""
+RATE_RATIO = math.sqrt(2)
+"""The ratio of neighboring learning rates in DDP's search."""
+
+LENGTH = 2
+"""The samples of a run of the script, as a multiple of those of the target's steps."""
 
 RANK_PROGRAM = Path(__file__).with_name("finetune_rank.py")
 
@@ -51,12 +53,12 @@ DDP = "DDP"
 
 
 class Task(NamedTuple):
-    """A run of the script with the pasted `code`, and a schedule of `steps`."""
+    """A run of the script with the pasted `code`, whose rate stays after a warm-up."""
 
     name: str
     code: str
     rate: float
-    steps: int
+    warmup_epochs: float
     seed: int = TUNING_SEED
 
 
@@ -102,12 +104,11 @@ def read_answer() -> tuple[list[SweepRow], list[Task]]:
     rows, tasks = [], []
     for config, code in sides:
         training = config.trial.training
-        if not (training and training.budget.samples):
-            sys.exit(f"{config.name} has no budget of samples")
+        if not training:
+            sys.exit(f"the trials of {config.name} do not record their optimizer")
         rate = float(f"{training.optimizer.lr:.3g}")
-        steps = round(training.budget.samples / training.global_batch)
         rows.append(summarize_side(result, config, rate))
-        tasks.append(Task(config.name, code, rate, steps))
+        tasks.append(Task(config.name, code, rate, training.optimizer.schedule.warmup))
     return rows, tasks
 
 
@@ -143,13 +144,18 @@ def run_script(tasks: Sequence[Task], target: float) -> list[Run]:
 
 
 def tune_ddp(task: Task, target: float) -> Task:
-    """Return DDP's task with the learning rate that reaches the target first."""
-    rates = [float(f"{task.rate * factor:.3g}") for factor in RATE_FACTORS]
-    tasks = [task._replace(name=DDP, rate=rate) for rate in rates]
-    runs = run_script(tasks, target)
-    # The rate does not change the time of a step, so the steps are the quieter measure.
-    best = min(runs, key=lambda run: (run.steps, run.final_loss))
-    return tasks[runs.index(best)]
+    """Return DDP's task with a rate that reaches the target before both neighbors."""
+    center = 0
+    while True:
+        powers = center, center - 1, center + 1
+        rates = [float(f"{task.rate * RATE_RATIO**power:.3g}") for power in powers]
+        tasks = [task._replace(name=DDP, rate=rate) for rate in rates]
+        runs = run_script(tasks, target)
+        # The rate does not change the time of a step, so the steps are less noisy.
+        best = runs.index(min(runs, key=lambda run: (run.steps, run.final_loss)))
+        if best == 0:
+            return tasks[0]
+        center = powers[best]
 
 
 def format_seconds(seconds: float) -> str:
@@ -178,7 +184,7 @@ def finetune_table() -> str:
     typical = math.nan if any(map(math.isnan, ratios)) else median(ratios)
     by_seed = ", ".join(map(format_speedup, ratios))
     sides = (
-        ("DDP with its bf16 hook", ddp, ""),
+        (f"DDP for {baseline.name}, as printed", ddp, ""),
         (
             f"{rival.name}, as printed",
             pasted,

@@ -18,7 +18,7 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from finetune import STUDY, WORK_RUNS_FILE, Run, Task
+from finetune import LENGTH, STUDY, TARGET_STEPS, WORK_RUNS_FILE, Run, Task
 from loss_runs.records import append_records
 from loss_runs.script import gather
 from pasted_lines import PastedLines
@@ -27,13 +27,14 @@ from torch.nn.utils import parameters_to_vector, vector_to_parameters
 from torch.optim.lr_scheduler import LambdaLR
 from torch.utils.data import DataLoader, DistributedSampler
 
+from dsgd_bench.problems.registry import SHARED_SAMPLE_SEED
 from dsgd_bench.problems.sampling import draw_subsample
 from dsgd_bench.pytorch import init_process_group
-from dsgd_bench.spec.trial import FIRST_WARMUP_MULTIPLIER, ScheduleSpec
+from dsgd_bench.spec.trial import FIRST_WARMUP_MULTIPLIER
 
 STUDY_FILE = ROOT / f"configs/{STUDY}.toml"
 TABLES = tomllib.loads(STUDY_FILE.read_text("utf-8"))
-MEASURE, SCHEDULE = TABLES["measure"], ScheduleSpec(**TABLES["optimizer"]["schedule"])
+MEASURE = TABLES["measure"]
 
 HOLD_FACTOR = 1.5
 """As in a trial, the loss must stay at the target until this multiple of its time."""
@@ -52,16 +53,18 @@ class Script:
         self.optimizer = torch.optim.AdamW(
             self.model.parameters(), task.rate, weight_decay=0.0, fused=True
         )
+        batch = self.lines.micro_batch * self.lines.accumulation
+        self.steps = round(LENGTH * TARGET_STEPS * TABLES["problem"]["batch"] / batch)
+        epoch_steps = len(self.workload["train"]) / (dist.get_world_size() * batch)
+        self.warmup_steps = task.warmup_epochs * epoch_steps
         self.scheduler = LambdaLR(self.optimizer, self.schedule)
         torch.manual_seed(task.seed * dist.get_world_size() + dist.get_rank())
         self.snapshots: dict[int, Any] = {}  # by step
         self.times: list[float] = []  # the start, and the end of each step
 
     def schedule(self, step: int) -> float:
-        """Return the factor on the rate: a warm-up, a plateau and a linear decay."""
-        done = step / self.task.steps
-        rising = done / SCHEDULE.warmup_fraction or FIRST_WARMUP_MULTIPLIER
-        return min(rising, 1.0, (1 - done) / SCHEDULE.decay_fraction)
+        """Return the factor on the rate: a linear warm-up, and then 1."""
+        return min(step / self.warmup_steps or FIRST_WARMUP_MULTIPLIER, 1.0)
 
     def read_batches(self) -> Any:
         """Yield this rank's batches, epoch after epoch."""
@@ -76,7 +79,7 @@ class Script:
 
     def train(self, model: Any, optimizer: Any, _loader: Any) -> None:
         """Run the loop for which the dots of the pasted code stand."""
-        lines, batches, steps = self.lines, self.read_batches(), self.task.steps
+        lines, batches, steps = self.lines, self.read_batches(), self.steps
         parameters = list(model.parameters())
         average = parameters_to_vector(parameters).detach()
         parts = average.split([parameter.numel() for parameter in parameters])
@@ -104,9 +107,9 @@ class Script:
 
     @torch.no_grad()  # type: ignore[untyped-decorator]
     def evaluate(self, step: int) -> float:
-        """Return a snapshot's loss, on the samples that a trial of this seed uses."""
+        """Return a snapshot's loss, on the samples that the trials use."""
         data = self.workload["train"]
-        indices = draw_subsample(len(data), MEASURE["sample"], self.task.seed)
+        indices = draw_subsample(len(data), MEASURE["sample"], SHARED_SAMPLE_SEED)
         chosen = range(len(data)) if indices is None else indices
         vector_to_parameters(self.snapshots[step], self.model.parameters())
         batch = self.workload["collate"]([data[index] for index in chosen])
