@@ -38,7 +38,7 @@ TUNING_SEED, SEEDS = 100, (101, 102, 103)
 RATE_RATIO = math.sqrt(2)
 """The ratio of neighboring learning rates in DDP's search."""
 
-LENGTH = 2
+LENGTH = 3
 """The samples of a run of the script, as a multiple of those of the target's steps."""
 
 RANK_PROGRAM = Path(__file__).with_name("finetune_rank.py")
