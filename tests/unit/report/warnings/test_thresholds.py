@@ -19,7 +19,7 @@ from dsgd_bench.report.warnings.checks import CHECKS, WarningContext, collect_wa
 from dsgd_bench.spec.cell import CellSpec
 from tests.support.runs.known_runs import change, measured_row, with_settings
 from tests.support.runs.report_placement import placements
-from tests.support.runs.report_verdicts import make_runs
+from tests.support.runs.report_verdicts import make_runs, race_runs
 from tests.support.runs.tuned_runs import search_record
 
 
@@ -57,6 +57,16 @@ def test_the_resolution_may_be_a_tenth_of_the_time(resolution, numbers):
     longer = make_runs("allreduce", 50.0, resolution=1.0)
     text = warn("coarse-copies", one_run(resolution=resolution), longer)
     assert read_numbers(text) == numbers
+
+
+@pytest.mark.parametrize(
+    ("spacing", "every", "warns"), [(0.49, 0, False), (0.51, 0, True), (0.21, 1, True)]
+)
+def test_interpolated_leaders_may_have_a_quarter_of_the_time(spacing, every, warns):
+    runs = race_runs("sgp", "leader", 2.0, 2.0, 2.0, 2.0)
+    runs = change(runs, "target", resolution=spacing, spacing=spacing)
+    runs = with_settings(runs, {"measure.evaluate_every": every})
+    assert bool(warn("coarse-copies", runs)) == warns
 
 
 @pytest.mark.parametrize(("coarse", "warns"), [(1, False), (2, True)])
