@@ -173,7 +173,8 @@ def finetune_table() -> str:
     rows = []
     baseline, rival = read_records(SWEEP_FILE, SweepRow)
     for side in baseline, rival:
-        seconds = f"{format_seconds(side.seconds)} (median of {side.seeds} seeds)"
+        basis = f"geometric mean of {side.seeds} seeds"
+        seconds = f"{format_seconds(side.seconds)} ({basis})"
         speedup = "" if side is baseline else f"**{format_speedup(side.speedup)}**"
         rows.append(("the sweep", side.name, f"{side.rate:.3g}", seconds, speedup))
 
@@ -184,7 +185,7 @@ def finetune_table() -> str:
     typical = math.nan if any(map(math.isnan, ratios)) else median(ratios)
     by_seed = ", ".join(map(format_speedup, ratios))
     sides = (
-        (f"DDP for {baseline.name}, as printed", ddp, ""),
+        (f"{baseline.name} in DDP, as printed", ddp, ""),
         (
             f"{rival.name}, as printed",
             pasted,
