@@ -94,5 +94,6 @@ def test_requested_gpus_train_the_probed_forms_after_a_requeue(slurm, emulated_g
     (job,) = submit(slurm, *options, study=study, gpus=2, **emulated_gpus)
     requeue_when_trapped(slurm, job, trap)
     (path,) = slurm.folder.glob("results/short/*/trace.h5")
-    trial = open_trace(path).trial
-    assert (trial.compute.device, trial.choice.is_made) == ("cuda", True)
+    probes = list(slurm.folder.glob("results/short/_probes/*/trace.h5"))
+    assert len(probes) > 1
+    assert {open_trace(x).trial.compute.device for x in (path, *probes)} == {"cuda"}
