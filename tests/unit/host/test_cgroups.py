@@ -175,7 +175,7 @@ def test_detects_the_quota_of_a_real_cgroup(version):
     code = (
         f"open({str(folder / 'cgroup.procs')!r}, 'w').write('0');"
         "from dsgd_bench.host import provenance as p;"
-        "print(p.usable_cores(), p.host().cpu_quota)"
+        "print(p.usable_cores(), p.describe_host().cpu_quota)"
     )
     try:
         done = subprocess.run(
