@@ -284,8 +284,17 @@ def test_rows_and_trials_link_to_each_other(visit, width):
     assert back
 
 
+@pytest.fixture(scope="module")
+def valid_page(folder):
+    """Return a page without verification, whose failures leave toy traces no result."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dsgd_bench.analysis.verification.invariants.CHECKS", ())
+        report.write_report(folder, out=folder / "valid")
+    return "valid/report.html"
+
+
 @pytest.mark.parametrize("width", WIDTHS)
-def test_the_page_opens_with_the_winner_and_a_readable_figure(visit, width):
+def test_the_page_opens_with_the_winner_and_a_readable_figure(visit, valid_page, width):
     winners, leaders, tops, scale, caption = visit(
         UNCLIPPED
         + """
@@ -297,6 +306,7 @@ def test_the_page_opens_with_the_winner_and_a_readable_figure(visit, width):
             (part) => page.querySelector(part).getBoundingClientRect().top),
           image.getBoundingClientRect().width / points, image.alt];""",
         width,
+        valid_page,
     )
     assert len(winners) == len(FACTORS)
     assert all(name for name, _ in winners)
