@@ -158,7 +158,8 @@ def test_synchronous_losses_equal_those_in_shared_memory(sweep, in_shared_memory
 def test_no_connection_is_made_in_the_timed_steps(sweep):
     before, added = np.loadtxt(sweep.folder / "queue-pairs.txt").T
     assert before.all()
-    assert added.tolist() == [0] * 2 * len(ROWS)
+    assert len(added) >= 2 * len(ROWS)  # a disturbed trial runs again
+    assert not added.any()
 
 
 def test_the_preflight_stops_a_run_without_the_repair():
