@@ -76,7 +76,7 @@ def test_a_prediction_has_the_released_members_and_writes_its_files():
     assert seconds == pytest.approx(3600 * hours, rel=0.01)
     assert answer.rows[0]["seconds"] < seconds
     assert answer.settings["diloco"].keys() >= {"algorithm.every", "algorithm.outer_lr"}
-    assert 'DistributedOptimizer(model, optimizer, algorithm="diloco"' in repr(answer)
+    assert re.search(r'DistributedOptimizer\(model, optimizer,\s+"diloco', repr(answer))
     assert list(Path("new/recommend").glob("speedup-*.png"))
 
 

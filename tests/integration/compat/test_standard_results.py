@@ -130,13 +130,13 @@ def test_stored_trials_keep_their_ids_after_their_data_have_moved(
 
 
 @pytest.mark.parametrize("name", ["simulated", "measured"])
-def test_an_archive_of_schema_2_shows_the_throughput(name, capsys):
+def test_an_archive_of_schema_2_shows_the_throughput(name, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "100")  # a narrower table is split in two
     assert dispatch.main(["compare", f"{name}.db", FOLDERS[name]]) == 0
-    text = capsys.readouterr().out.replace("[1.00, 1.00]", "")
-    lines = [line.split() for line in text.splitlines()]
-    rows = [line for line in lines if line[1:2] == ["undisturbed"]]
+    text = capsys.readouterr().out
+    rows = re.findall(r"^\d+ +undisturbed \D+(\S+) +(\S+)", text, re.MULTILINE)
     assert rows
-    assert all(float(row[-4]) == float(row[-3]) > 0 for row in rows)
+    assert all(float(before) == float(after) > 0 for before, after in rows)
 
 
 @pytest.mark.slow

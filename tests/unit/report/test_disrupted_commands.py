@@ -176,10 +176,18 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed, text):
         history.append(Command(rng.choice([2, 3, 4]), seconds, kinds))
         return history[-1]
 
+    def reject():
+        draw()
+        if text == PROBED_STUDY:  # only the job's probes would have chosen its trials
+            history.pop()
+            pending.reserve(FOLDER, ["rejected"], is_part=True)
+        else:
+            history[-1].reject()
+
     events = [
         lambda: draw().run(),
         lambda: draw().interrupt(lambda _: rng.random() < 0.5),
-        lambda: draw().reject(),
+        reject,
         lambda: draw().overlap(draw()),
         lambda: draw().overlap(draw(), "--until-significant=2"),
         lambda: draw().overlap(draw(), "--confirm"),
