@@ -53,7 +53,7 @@ DDP = "DDP"
 
 
 class Task(NamedTuple):
-    """A run of the script with the pasted `code`, whose rate stays after a warm-up."""
+    """A run of the script with the pasted `code`, at a constant rate after warm-up."""
 
     name: str
     code: str
