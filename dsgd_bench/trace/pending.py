@@ -1,12 +1,13 @@
 """The trials that were requested for a results folder, but have not started.
 
 A trial has a folder only once it starts. Without this record, a study that was
-interrupted, or partly rejected by the batch system, would look complete.
+interrupted, or partly rejected by the batch system, would look complete. If a job has
+yet to choose the trials of a size, one entry stands for all of them.
 """
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -27,6 +28,9 @@ from dsgd_bench.trace.trials import TrialLocator, read_trials
 
 PENDING_FILE = "pending.txt"
 """A list of trials like that of a job: each line has an id and a description."""
+
+WHOLE_SIZE = "all trials on "
+"""The start of the description of a size whose trials are not yet known."""
 
 MAX_LIST_CHARACTERS = 200
 MAX_NAMED_ALGORITHMS = 8
@@ -58,6 +62,7 @@ def record(
     record_command(
         study, results, is_subset=False, line=line, is_call=is_call, is_round=is_round
     )
+    _forget_sizes(results / study.name)
     extends = is_part or is_round or command_record.adds_repeats(study)
     update_list(results / study.name, study.trials, extends=extends)
 
@@ -69,6 +74,7 @@ def reserve(folder: Path, keys: Sequence[str], *, is_part: bool) -> None:
     """
     with suppress(OSError), lock_records(folder):
         command_record.reserve(folder, keys)
+    _forget_sizes(folder)
     update_list(folder, extends=is_part)
 
 
@@ -78,6 +84,30 @@ def record_reserved(study: Study, results: Path, key: str, line: str) -> None:
     with suppress(OSError), lock_records(folder):
         command_record.add(study, folder, line=line, reservation=key)
     update_list(folder, study.trials)
+    _forget_sizes(folder, {f"{key}{trial.mpi_ranks}" for trial in study.trials})
+
+
+def await_size(folder: Path, key: str, ranks: int) -> None:
+    """List a size as missing until `record_reserved` gets its trials under `key`.
+
+    The next command replaces these entries.
+    """
+    with suppress(OSError, TraceError), lock_records(folder):
+        listed = _read_list(folder / PENDING_FILE)
+        listed[f"{key}{ranks}"] = WHOLE_SIZE + pluralize(ranks, "rank")
+        _write_list(folder, listed)
+
+
+def _forget_sizes(folder: Path, names: Collection[str] | None = None) -> None:
+    """Remove the named entries of `await_size`, or else all of them."""
+    if not (folder / PENDING_FILE).exists():
+        return
+    with suppress(OSError, TraceError), lock_records(folder):
+        listed = _read_list(folder / PENDING_FILE)
+        for name in _select_sizes(listed):
+            if names is None or name in names:
+                del listed[name]
+        _write_list(folder, listed)
 
 
 def update_list(
@@ -95,15 +125,23 @@ def update_list(
         for trial in trials:
             if not has_started(places.of(trial).path):
                 listed[trial_id(trial)] = naming.describe_trial(trial)
-        lines = [
-            f"{name} {description}\n"
-            for name, description in listed.items()
-            if not has_started(folder / name)
-        ]
-        if lines:
-            files.write_text(folder / PENDING_FILE, "".join(lines))
-        else:
-            (folder / PENDING_FILE).unlink(missing_ok=True)
+        _write_list(folder, listed)
+
+
+def _write_list(folder: Path, listed: Mapping[str, str]) -> None:
+    lines = [
+        f"{name} {description}\n"
+        for name, description in listed.items()
+        if not has_started(folder / name)
+    ]
+    if lines:
+        files.write_text(folder / PENDING_FILE, "".join(lines))
+    else:
+        (folder / PENDING_FILE).unlink(missing_ok=True)
+
+
+def _select_sizes(listed: Mapping[str, str]) -> dict[str, str]:
+    return {name: x for name, x in listed.items() if x.startswith(WHOLE_SIZE)}
 
 
 def _keep_unrecorded(
@@ -178,7 +216,14 @@ def read(folder: Path) -> dict[str, str]:
         If a list of trials cannot be read.
     """
     listed = _read_list(folder / PENDING_FILE) | read_submitted(folder)
+    for name in _select_sizes(listed):
+        del listed[name]
     return {name: x for name, x in listed.items() if not has_started(folder / name)}
+
+
+def read_awaited_sizes(folder: Path) -> dict[str, str]:
+    """Return the entries of `await_size` that are still open; raise as `read` does."""
+    return _select_sizes(_read_list(folder / PENDING_FILE))
 
 
 def read_submitted(folder: Path) -> dict[str, str]:
@@ -190,8 +235,21 @@ def read_submitted(folder: Path) -> dict[str, str]:
 
 
 def describe(missing: Mapping[str, str]) -> str:
-    """Return a clause that counts and names the trials that `read` has returned."""
-    count, phrases = len(missing), summarize(missing.values())
+    """Return a clause that names the results of `read` and `read_awaited_sizes`."""
+    sizes = _select_sizes(missing)
+    clauses = []
+    if ranks := sorted({read_ranks(text) or 0 for text in sizes.values()}):
+        largest = pluralize(ranks.pop(), "rank")
+        clauses.append(
+            f"{WHOLE_SIZE}{join_names([*map(str, ranks), largest])} are missing"
+        )
+    if trials := [text for name, text in missing.items() if name not in sizes]:
+        clauses.append(_count_trials(trials))
+    return ", and ".join(clauses)
+
+
+def _count_trials(descriptions: Sequence[str]) -> str:
+    count, phrases = len(descriptions), summarize(descriptions)
     names = "; ".join(phrases)
     if len(names) > MAX_LIST_CHARACTERS:  # `status` has a line for each phrase
         names = join_names([phrase.partition(":")[0] for phrase in phrases])

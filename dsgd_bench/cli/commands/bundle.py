@@ -90,7 +90,7 @@ def _warn_about_missing_trials(folders: Sequence[Path]) -> None:
     studies = {trial.path.parent for folder in folders for trial in trials.find(folder)}
     for study in sorted(studies):
         with suppress(TraceError):
-            if missing := read_missing(study):
+            if missing := read_missing(study) | pending.read_awaited_sizes(study):
                 printing.print_stderr(
                     f"dsgd-bench: warning: {study} is incomplete, and so is its "
                     f"bundle: {pending.describe(missing)}"

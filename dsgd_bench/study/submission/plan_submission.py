@@ -80,6 +80,8 @@ def record_sizes(
         pending.reserve(submission.folder, keys, is_part=is_part)
     for request, progress in sizes:
         answers = [x for x in progress.batches if x.purpose is Purpose.ANSWER]
+        if not answers:
+            pending.await_size(submission.folder, request.reservation, request.ranks)
         for batch in answers[-1:]:
             trials = (*batch.trials, *(each.trial for each in batch.omitted))
             answer = structs.replace(submission.study, trials=trials)

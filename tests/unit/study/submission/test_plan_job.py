@@ -233,6 +233,43 @@ def test_report_and_status_name_the_waiting_job(slurm, capsys):
     assert "to choose the trials: no runs" in output
 
 
+@pytest.mark.timeout(300)
+def test_a_report_names_the_sizes_whose_jobs_have_no_answer(slurm, capsys):
+    def read_report():
+        capsys.readouterr()
+        dispatch.main(["report", str(slurm.results)])
+        output = " ".join(capsys.readouterr().out.split())
+        missing = re.search(r"incomplete: all trials on (.*?) are missing", output)
+        return missing and missing[1], "DSGD_BENCH_RESULT OK" in output
+
+    assert slurm.submit("--set=study.ranks=1,2") == 0
+    largest, smallest = list_jobs(slurm)
+    assert dispatch.main(read_job_command(largest)) in (0, 4)
+    assert read_report() == ("1 rank", False)
+    assert dispatch.main(["bundle", str(slurm.results), "--out=part.tar.gz"]) == 0
+    assert "all trials on 1 rank are missing" in capsys.readouterr().err
+    assert dispatch.main(["verify", "part.tar.gz"]) == 0
+
+    assert slurm.submit() == 0  # the latest command no longer asks for that size
+    assert read_report() == (None, True)
+    assert slurm.submit("--set=study.ranks=1,2") == 0
+    assert read_report() == ("1 rank", False)
+    assert dispatch.main(read_job_command(smallest)) in (0, 4)
+    assert read_report() == (None, True)
+
+
+def test_each_size_is_awaited_until_its_own_job_answers(slurm):
+    slurm.submit("--set=study.ranks=1,2", "--set=problem.batch=8")
+    slurm.submit("--set=study.ranks=1,2")
+    _, replaced, largest, _ = list_jobs(slurm)
+    record_answer(slurm, replaced)
+    awaited = pending.read_awaited_sizes(slurm.results)
+    assert pending.describe(awaited) == "all trials on 1 and 2 ranks are missing"
+    record_answer(slurm, largest)
+    awaited = pending.read_awaited_sizes(slurm.results)
+    assert pending.describe(awaited) == "all trials on 1 rank are missing"
+
+
 @pytest.mark.parametrize(
     "written", ["--dependency=after:7", "--depend after:7", "-d after:7", "-dafter:7"]
 )
