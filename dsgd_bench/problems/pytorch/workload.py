@@ -51,7 +51,8 @@ class Workload:
     optimizer : str, optional
         The optimizer with which you train: ``"adamw"``, ``"adam"``, ``"sgd"``, a class
         such as ``"torch.optim.RMSprop"``, or ``"FILE:NAME"``. ``--optimizer`` and a
-        study's ``optimizer.kind`` override it. The default is SGD.
+        study's ``optimizer.kind`` override it. The default is SGD. A sweep tunes the
+        learning rate; the other keys of ``[optimizer]`` set weight decay and clipping.
     batch : int, optional
         Samples of one rank in one pass. ``--batch`` and a study's ``problem.batch``
         override it. A sweep needs one of the three.

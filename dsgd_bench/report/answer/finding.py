@@ -31,11 +31,7 @@ def describe_finding(columns: Sequence[Column]) -> str:
     sentences += _describe_other_wins(other_wins, columns, limit)
     has_wins = bool(sentences)
     if close and not has_wins:
-        gain = result_lines.format_most_gain([x.verdict.result for x in close])
-        sentences.append(
-            f"Use {_name_baseline(close)}{_locate(close, columns)}, because no rival"
-            f" could gain more than {gain}."
-        )
+        sentences.append(_describe_close(close, columns))
     if has_wins:  # beside a win, an untested lead of all-reduce is no news
         ahead = [column for column in ahead if column.verdict.result.rival_leads]
     leads = [
@@ -52,6 +48,18 @@ def describe_finding(columns: Sequence[Column]) -> str:
         race_lines.describe_crashed(columns),
     ]
     return " ".join(filter(None, parts))
+
+
+def _describe_close(close: Sequence[Column], columns: Sequence[Column]) -> str:
+    """Return the advice for the columns in which a rival could gain only little."""
+    results = [column.verdict.result for column in close]
+    gain, place = result_lines.format_most_gain(results), _locate(close, columns)
+    if all(result.keeps_plain_ddp for result in results):  # as the first sentence says
+        return f"No rival could gain more than {gain}{place}."
+    return (
+        f"Use {_name_baseline(close)}{place}, because no rival could gain more than"
+        f" {gain}."
+    )
 
 
 def _describe_rival_wins(won: Sequence[Column], columns: Sequence[Column]) -> list[str]:

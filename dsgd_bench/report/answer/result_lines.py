@@ -21,7 +21,7 @@ from dsgd_bench.spec.tuning import TOLERANCE
 
 REMEDY_WORDS = {
     Remedy.CONFIRM: "use --confirm",
-    Remedy.ESTIMATE: "use --estimate",
+    Remedy.ESTIMATE: "use report --estimate",
     Remedy.RACE: "run this size alone, so that it races",
     Remedy.REPEATS: "run {} repeats",
 }

@@ -25,6 +25,10 @@ OWN_RATE_SCHEDULERS = "OneCycleLR", "CyclicLR"
 
 KEEP_ALL = "Keep your learning rate, weight decay and schedule."
 
+ASSUMPTIONS = (
+    "This assumes that your rate is tuned for DDP and has a warm-up, as in the sweep."
+)
+
 
 def find_plain_ddp(verdict: Verdict) -> ConfigSummary | None:
     """Return the race's plain DDP, or else a row that trains like it, if any does."""
@@ -80,6 +84,9 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
         is_searched = row.has_searched_rate and plain.has_searched_rate
         caveat = "" if is_searched else " No search chose this factor, so tune it."
         sentences.append(f"Multiply your peak learning rate by {rate:.3g}.{caveat}")
+        schedule = training.optimizer.schedule
+        if is_searched and (schedule.warmup or schedule.warmup_fraction):
+            sentences.append(ASSUMPTIONS)
     sentences.append(_describe_decay(trial, training))
     sentences.append(
         f"Train on {samples:.3g} times your samples: multiply your schedule's total and"

@@ -561,8 +561,12 @@ def test_an_estimate_replaces_the_result_but_no_time(epochs, words):
     [
         (SeedRecord((2.0, 2.1) * 16), "SGP needed 0.49 times the samples", "--confirm"),
         (SeedRecord(obstacle="of this model"), "because of this model", "--confirm"),
-        (SeedRecord(obstacle="of time", is_deferred=True), "of time", "--estimate"),
-        (SeedRecord((1.0, 1.0)), "only 2 seeds", "--estimate"),
+        (
+            SeedRecord(obstacle="of time", is_deferred=True),
+            "of time",
+            "report --estimate",
+        ),
+        (SeedRecord((1.0, 1.0)), "only 2 seeds", "report --estimate"),
     ],
 )
 def test_a_withheld_estimate_gives_its_reason_and_the_next_step(record, words, option):

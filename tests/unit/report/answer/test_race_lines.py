@@ -101,6 +101,14 @@ def test_plain_ddp_can_be_the_best_choice():
     assert (plain["is_best"], plain["speedup"]) == (True, 1.0)
 
 
+def test_plain_ddp_is_advised_only_once_against_an_equal_rival():
+    lead = answer(
+        race_runs("allreduce-bucketed", "leader", *BASELINE, is_plain_ddp=True),
+        race_runs("sgp", "leader", *(1.01 * seconds for seconds in BASELINE)),
+    ).lead
+    assert lead.startswith("Plain DDP is the best choice. No rival could gain more")
+
+
 @pytest.mark.parametrize("status", [None, "diverged"])
 def test_a_leaders_miss_loses_that_seed_and_nothing_else(status):
     rows = make_race(10.0, 11.0, 15.0, status)

@@ -116,6 +116,12 @@ def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     assert "warm-up steps by 0.6," in all_reduce
 
 
+def test_a_factor_on_the_rate_names_the_warm_up_with_which_it_was_found():
+    warm_up = {"optimizer.schedule.warmup": 0.1}
+    assert all("has a warm-up, as in the sweep" in x for x in print_race(**warm_up))
+    assert not any("has a warm-up" in text for text in print_race())
+
+
 def test_sgd_keeps_its_weight_decay():
     rival, _ = print_race(**{"optimizer.kind": "sgd"})
     assert "peak learning rate by 3. Keep your weight decay." in rival
