@@ -258,6 +258,7 @@ def test_a_report_names_the_sizes_whose_jobs_have_no_answer(slurm, capsys):
     assert read_report() == (None, True)
 
 
+@pytest.mark.ci
 def test_each_size_is_awaited_until_its_own_job_answers(slurm):
     slurm.submit("--set=study.ranks=1,2", "--set=problem.batch=8")
     slurm.submit("--set=study.ranks=1,2")
