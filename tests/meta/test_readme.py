@@ -29,7 +29,7 @@ def test_the_example_prints_the_waits(tmp_path, monkeypatch, capsys):
     (example,) = code_blocks(README, "python")
     Path("example.py").write_text(example)
     runpy.run_path("example.py")
-    name, line = capsys.readouterr().out.splitlines()
+    name, _, line = capsys.readouterr().out.splitlines()
     assert name.startswith("allreduce ")
     waits = [float(word) for word in line.strip("[]").split()]
     assert waits == pytest.approx([0.0, 8 * 0.1, 8 * 0.1], abs=0.01)
