@@ -95,6 +95,8 @@ def test_skewed_shards_and_outer_steps_take_no_shortcut(finished):
     assert "outer steps" in stacked_seeds.find_obstacle(diloco)
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_all_node_counts_get_seeds_but_the_smaller_wait_if_time_is_short(
     simulate, tmp_path, monkeypatch
 ):

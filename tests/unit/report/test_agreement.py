@@ -27,6 +27,8 @@ MISS_SECONDS = 1.2 * 50.0
 
 STUDIES = 90
 
+BASES = "runs", "race", "simulated seeds"
+
 
 def draw_times(rng, basis):
     """Return each row's time on each seed; None is a miss."""
@@ -128,8 +130,16 @@ def check_study(rng, basis):
     return "rival" if winner == rival else outcome
 
 
-@pytest.mark.parametrize("basis", ["runs", "race", "simulated seeds"])
+@pytest.mark.parametrize("basis", BASES)
 def test_the_headline_the_table_the_files_and_python_agree(basis):
+    outcomes = {check_study(random.Random(seed), basis) for seed in range(STUDIES // 3)}
+    assert len(outcomes) > 1
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+@pytest.mark.parametrize("basis", BASES)
+def test_they_agree_on_every_kind_of_outcome(basis):
     seen = Counter(check_study(random.Random(seed), basis) for seed in range(STUDIES))
     assert seen.keys() >= {"rival", "win", "too close to call", "ahead"}
     assert seen["withheld"] < STUDIES / 10

@@ -105,6 +105,8 @@ def check_study(verdict):
         assert bar["time"] == pytest.approx(statistics.median(times))
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_the_line_the_figure_and_the_field_name_the_same_winner():
     seen = Counter()
     for seed in range(STUDIES):
