@@ -31,7 +31,7 @@ from dsgd_bench.analysis.display_names import NO_SLOWDOWN, Entry, name_rows
 from dsgd_bench.analysis.mechanism import InitialPhase, unfinished_phase
 from dsgd_bench.analysis.metrics import straggler
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
-from dsgd_bench.analysis.standard.hours.prediction import has_hours
+from dsgd_bench.analysis.standard.trial_kinds import has_hours
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,

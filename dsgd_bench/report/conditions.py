@@ -9,6 +9,7 @@ from dsgd_bench.analysis.display_names import (
     name_slowdown,
     name_slowdowns,
 )
+from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.labels import PARAMETERS_KEY, format_settings
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.model_size import format_count
@@ -153,3 +154,20 @@ def _case_labels(study: Sequence[ConfigSummary]) -> dict[str, str]:
         labels[case] = ", ".join(parts)
     is_unique = len(set(labels.values())) == len(labels)
     return labels if is_unique else {case: case for case in labels}
+
+
+def find_size_unit(sizes: Sequence[JobSize]) -> str:
+    """Return "node" or "rank", whichever tells the sizes apart; empty if neither."""
+    nodes, ranks = ({size[axis] for size in sizes} for axis in (0, 1))
+    if len(nodes) == len(sizes) and 0 not in nodes and nodes != {1}:
+        return "node"
+    return "rank" if len(ranks) == len(sizes) else ""
+
+
+def name_size(size: JobSize, sizes: Sequence[JobSize]) -> str:
+    """Return "4 nodes", or "4 ranks" if the nodes do not tell the sizes apart."""
+    if find_size_unit(sizes) == "node":
+        return format_nodes(size.nodes)
+    ranks = format_ranks(size.ranks)
+    is_shared = sum(each.ranks == size.ranks for each in sizes) > 1
+    return f"{ranks}, {format_nodes(size.nodes)}" if is_shared else ranks

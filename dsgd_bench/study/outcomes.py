@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from msgspec import structs
 
@@ -21,13 +21,11 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.countdown import Countdown
 from dsgd_bench.study.ranks import stopping
+from dsgd_bench.study.standard.advisor import FormChoice
 from dsgd_bench.study.standard.failed_forms import FailedForms
 from dsgd_bench.study.standard.stale_omissions import StaleOmissions, is_dropped
 from dsgd_bench.trace import benchmark_record
 from dsgd_bench.trace.trials import PROBES, TrialLocator
-
-if TYPE_CHECKING:
-    from dsgd_bench.study.standard.pilot import Pilot
 
 PURPOSES = {PROBES: ("Timing the forms", "probe")}
 """The `Countdown.purpose` of the trials in a study's subfolders."""
@@ -101,7 +99,7 @@ class StudyOutcome:
         Whether helper processes also run trials, which count as part of this run.
     rank_nodes : sequence of str
         The node of each rank of the enclosing MPI job; empty outside one.
-    pilot : Pilot, optional
+    pilot : FormChoice, optional
         The choice among the forms of a benchmark's algorithms.
     planned : sequence of Trial
         The trials of this run, as the study lists them.
@@ -126,7 +124,7 @@ class StudyOutcome:
     latest: dict[tuple[object, ...], str] = field(default_factory=dict)
     has_helpers: bool = False
     rank_nodes: Sequence[str] = ()
-    pilot: "Pilot | None" = None
+    pilot: FormChoice | None = None
     planned: Sequence[Trial] = ()
     confirmations: list[Trial] = field(default_factory=list)
     began: float = 0.0

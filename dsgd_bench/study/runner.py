@@ -52,6 +52,7 @@ from dsgd_bench.study.reuse import review, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.shared_training import SharedTraining
 from dsgd_bench.study.standard import rounds, trial_order
+from dsgd_bench.study.standard.advisor import choose_forms
 from dsgd_bench.study.standard.failed_forms import describe_left_out
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.trace import trials
@@ -313,11 +314,7 @@ def begin_study(
     since = 0.0 if keeps_failures else began
     outcome = StudyOutcome(folder, since, machine, planned=study.trials, began=began)
     if any(trial.marks_gradients for trial in study.trials):
-        from dsgd_bench.study.standard.pilot import (
-            Pilot,  # other studies do not need it
-        )
-
-        outcome.pilot = Pilot(study.trials, outcome.places, outcome.failed_forms)
+        outcome.pilot = choose_forms(study.trials, outcome.places, outcome.failed_forms)
     return outcome
 
 

@@ -1,1 +1,1 @@
-"""Tools built on the core, which never imports them; one package per command."""
+"""Tools built on the core: one package per command, and the advisor of `standard`."""

@@ -2,7 +2,7 @@
 
 Six workloads are tuned under the simulated schedules of the standard benchmark. The
 program resumes from build/calibration; delete that folder to measure again. It ends by
-printing its fit, for comparison with ``dsgd_bench/analysis/standard/hours/law.py``.
+printing its fit, for comparison with ``dsgd_bench/tools/standard/hours/law.py``.
 
 Every algorithm had the same search for the learning rate, the momentum (0 or 0.9) and
 the length of a linear decay. A result is the median over three orders of the samples.
@@ -38,7 +38,7 @@ from calibration_runs import fit, schedules
 from calibration_runs.schedules import Schedule, get_schedule
 from result_files import DATA, ROOT, markdown, read_rows
 
-from dsgd_bench.analysis.standard.hours import law
+from dsgd_bench.tools.standard.hours import law
 
 RUNS, CELLS = "calibration-runs.csv", "calibration-cells.csv"
 PROGRESS = ROOT / "build" / "calibration"

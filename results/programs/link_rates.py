@@ -22,7 +22,7 @@ from result_files import DATA, FIGURES, read_rows
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.config.standard.benchmark_forms import ROW_NAMES
 from dsgd_bench.report.figures import output_file, style
-from dsgd_bench.report.figures.speedup import SpeedupPoint, plot_speedups
+from dsgd_bench.tools.standard.figures.speedup import SpeedupPoint, plot_speedups
 
 FILE = "reference/link-rates.csv"
 

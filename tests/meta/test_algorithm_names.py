@@ -41,7 +41,7 @@ NAME_TABLES = {
     "config/cells/protocols.py",
     "report/answer/network.py",
     "report/export/records.py",
-    "report/standard/failed_rows.py",
+    "tools/standard/report/failed_rows.py",
     "tools/bench/widths.py",
     "tools/papers/convergence_runs.py",
     "tools/sample_factors/published_gossip.py",

@@ -6,7 +6,7 @@ from functools import partial
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.standard.hours import law
+from dsgd_bench.tools.standard.hours import law
 from tests.support.manual import import_script
 
 calibration = import_script("calibration")

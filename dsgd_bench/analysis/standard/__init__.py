@@ -1,1 +1,1 @@
-"""Analysis of the standard benchmark: from markers to predicted hours."""
+"""Analysis of the standard benchmark's measurements; `tools.standard` predicts."""

@@ -1,7 +1,7 @@
 """The rows of the standard benchmark, and the forms in which each can run.
 
 Every row has two forms in the pilot, and its first also runs with one worker per node.
-`study.standard.pilot` chooses among them.
+`tools.standard.choice.pilot` chooses among them.
 """
 
 import json

@@ -1,6 +1,6 @@
 """The rounds of confirming trials that follow the planned trials of a benchmark.
 
-`confirmation` chooses the trials, and this module decides when they are due. Both read
+The advisor chooses the trials, and this module decides when they are due. Both read
 only the results folder, so all processes and later jobs arrive at the same rounds.
 """
 
@@ -18,6 +18,7 @@ from dsgd_bench.config.standard.confirming_trials import (
 )
 from dsgd_bench.spec.benchmark import CONFIRMATION_LENGTH
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.study.standard import advisor
 from dsgd_bench.trace import trials
 from dsgd_bench.trace.trials import TrialLocator
 
@@ -70,12 +71,10 @@ def find_due(known: Sequence[Trial], places: TrialLocator) -> list[Trial]:
     ended = [trial for trial, _ in folders if identify_job(trial) not in waiting]
     if not ended:
         return []
-    from dsgd_bench.study.standard import confirmation  # it loads the analysis
-
     sources = {name: code for x in known for name, code in x.sources.items()}
     return [
         structs.replace(trial, sources={name: sources[name] for name in trial.sources})
-        for trial in _without(confirmation.plan_confirmations(ended, places), known)
+        for trial in _without(advisor.plan_confirmations(ended, places), known)
         if trial.sources.keys() <= sources.keys()
     ]
 

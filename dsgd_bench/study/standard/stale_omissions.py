@@ -7,17 +7,14 @@ again, the other omissions of its form stand.
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.benchmark import PILOT_CAUSE
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study.results_folder import modification_time
+from dsgd_bench.study.standard.advisor import FormChoice
 from dsgd_bench.study.standard.failed_forms import identify_form
 from dsgd_bench.trace.trials import TrialLocator
-
-if TYPE_CHECKING:
-    from dsgd_bench.study.standard.pilot import Pilot
 
 
 def is_dropped(folder: TrialFolder) -> bool:
@@ -38,7 +35,7 @@ class StaleOmissions:
         planned: Sequence[Trial],
         places: TrialLocator,
         began: float,
-        pilot: "Pilot | None",
+        pilot: FormChoice | None,
     ) -> None:
         self._planned, self._places = planned, places
         self._began, self._pilot = began, pilot

@@ -8,17 +8,17 @@ import numpy as np
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.regressions import start_time
-from dsgd_bench.analysis.standard.hours.critical_batch import (
+from dsgd_bench.analysis.standard.critical_batch import (
     check_applicable,
     with_critical_batch,
 )
-from dsgd_bench.analysis.standard.hours.prediction import DAMAGED
 from dsgd_bench.config.report_settings import ReportSettings
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.io.trial_folder import TrialOutcome
 from dsgd_bench.report.collect import collect
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.tools.standard.hours.prediction import DAMAGED
 
 Omissions = Sequence[tuple[Trial, str]]
 """Trials that a benchmark has omitted, each with the reason."""

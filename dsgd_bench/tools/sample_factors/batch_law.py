@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dsgd_bench.analysis.standard.hours.targets import predict_critical_tokens
 from dsgd_bench.io import printing
 from dsgd_bench.spec.model_size import format_count
 from dsgd_bench.tools.sample_factors.published import DATA
+from dsgd_bench.tools.standard.hours.targets import predict_critical_tokens
 
 MAX_RELATIVE_BATCH = 4.0
 """Multiple of the critical batch size up to which the measurements check the law."""

@@ -11,8 +11,8 @@ from result_files import Row
 from scipy import optimize, stats
 
 from calibration_runs.schedules import Schedule, find_trained, get_schedule
-from dsgd_bench.analysis.standard.hours.law import Calibration, evaluate_law
 from dsgd_bench.analysis.stats.medians import Interval
+from dsgd_bench.tools.standard.hours.law import Calibration, evaluate_law
 
 LOW_QUANTILE, HIGH_QUANTILE, SCATTER_QUANTILE = 0.05, 0.975, 0.9
 """A weight's interval reaches further up, because momentum can only add to the cost."""

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.standard.hours.targets import TARGETS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.host import environment
+from dsgd_bench.tools.standard.hours.targets import TARGETS
 from tests.integration.compat.released_names import csv_rows
 from tests.support.paths import ROOT
 from tests.support.studies.standard_runs import QUICK, as_options, simulate_standard

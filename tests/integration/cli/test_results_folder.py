@@ -10,7 +10,6 @@ from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench.analysis.aggregation import summarize
-from dsgd_bench.analysis.standard.hours.prediction import find_target
 from dsgd_bench.cli import main
 from dsgd_bench.cli.study_outcome import report_outcome
 from dsgd_bench.config import networks, report_settings, shipped
@@ -21,11 +20,12 @@ from dsgd_bench.spec.benchmark import REPORT_FIELDS
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import runner
 from dsgd_bench.study.reuse import adoption
-from dsgd_bench.study.standard.pilot import Pilot
 from dsgd_bench.study.submission import job_snapshot
 from dsgd_bench.tools.bundles import bundle
 from dsgd_bench.tools.history import archive
 from dsgd_bench.tools.history.run_set import read_runs
+from dsgd_bench.tools.standard.choice.pilot import Pilot
+from dsgd_bench.tools.standard.hours.prediction import find_target
 from dsgd_bench.trace import benchmark_record, trials
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.compat.released_data import OTHER_FORMATS, unpack

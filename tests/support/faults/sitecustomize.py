@@ -179,7 +179,7 @@ def patch_confirmation(module):
 
 
 PATCHES = {
-    "dsgd_bench.study.standard.confirmation": patch_confirmation,
+    "dsgd_bench.tools.standard.choice.confirmation": patch_confirmation,
     "dsgd_bench.study.ranks.rank_process": patch_trial,
     "dsgd_bench.problems.classifier": patch_classifier,
     "dsgd_bench.trial.runtime": patch_runtime,

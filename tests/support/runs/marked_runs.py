@@ -16,11 +16,11 @@ from dsgd_bench.analysis.metrics.run_record import (
     TimingMetrics,
     TrafficMetrics,
 )
-from dsgd_bench.analysis.standard.advice import advisor
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.report import Report
+from dsgd_bench.report.advisor import analyze_benchmark
 from dsgd_bench.report.collect import CollectedTrials
-from dsgd_bench.report.report import analyze_benchmark
+from dsgd_bench.tools.standard.advice import advisor
 
 BATCH, GRADIENT_SECONDS, MODEL_BYTES = 32, 0.0872, 102_228_128
 RANK_RATE = BATCH / GRADIENT_SECONDS

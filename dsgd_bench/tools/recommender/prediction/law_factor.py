@@ -6,7 +6,6 @@ the benchmark's hours, give ``--precision fp32`` here, and
 AdamW as with SGD, although its local update differs.
 """
 
-from dsgd_bench.analysis.standard.hours import law
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.tools.recommender.prediction.candidates import CORE_ROWS
 from dsgd_bench.tools.recommender.prediction.plan import Plan, PlanMethod
@@ -16,6 +15,7 @@ from dsgd_bench.tools.recommender.prediction.run_length import (
 )
 from dsgd_bench.tools.sample_factors import batch_law
 from dsgd_bench.tools.sample_factors.factor import Factor, Source, Unknown
+from dsgd_bench.tools.standard.hours import law
 from dsgd_bench.trial.standard.markers.coverage import explain_algorithm
 
 MAX_MARKED_WORKERS = 128

@@ -11,8 +11,8 @@ import torch
 from torch import distributed
 
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Fault, Finding
-from dsgd_bench.analysis.standard.advice.plan import Change
 from dsgd_bench.pytorch import BalancedSampler
+from dsgd_bench.tools.standard.advice.plan import Change
 from tests.integration.torch.ranks.loop_cases import (
     RANK,
     SIZE,

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from dsgd_bench.analysis.aggregation import trial_info
-from dsgd_bench.analysis.standard.hours.prediction import find_target
 from dsgd_bench.config import read_study
 from dsgd_bench.config.standard import job_units
 from dsgd_bench.tools.sample_factors import batch_law
+from dsgd_bench.tools.standard.hours.prediction import find_target
 
 
 def target_of(*commands, batch=4, length=0, model="GPT"):

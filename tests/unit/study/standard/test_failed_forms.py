@@ -11,7 +11,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import outcomes, runner
 from dsgd_bench.study.ranks import crash_output, stopping, trial_launch
 from dsgd_bench.study.standard import failed_forms, trial_order
-from dsgd_bench.study.standard.pilot import Pilot
+from dsgd_bench.tools.standard.choice.pilot import Pilot
 from tests.support.studies.tiny_trial import STUDY, TRIAL, QuietDisplay
 
 pytestmark = pytest.mark.usefixtures("no_figures")

@@ -15,9 +15,10 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.study import countdown, lock, outcomes, runner
 from dsgd_bench.study.progress import LogProgress
 from dsgd_bench.study.ranks import stopping, trial_launch
-from dsgd_bench.study.standard import confirmation, rounds
-from dsgd_bench.study.standard.pilot import Pilot
+from dsgd_bench.study.standard import rounds
 from dsgd_bench.study.submission import status
+from dsgd_bench.tools.standard.choice import confirmation
+from dsgd_bench.tools.standard.choice.pilot import Pilot
 from dsgd_bench.trace.trials import TrialLocator
 from tests.support.processes.fake_slurm import MACHINE, install_fake_slurm
 from tests.support.studies.standard_runs import as_options

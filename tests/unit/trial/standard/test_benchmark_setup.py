@@ -8,7 +8,7 @@ from dsgd_bench.analysis.metrics.run_environment import GpuCollectives
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.fabric.step_timers import StepTimers
 from dsgd_bench.report.platform import describe_platform
-from dsgd_bench.report.standard.failed_rows import suggest_setting
+from dsgd_bench.tools.standard.report.failed_rows import suggest_setting
 from dsgd_bench.trial import segments
 from dsgd_bench.trial.standard.benchmark_setup import has_collectives
 from tests.support.studies.marked_trials import marked_trial, simulate_marked

@@ -5,12 +5,12 @@ import json
 import pytest
 
 from dsgd_bench.algorithms import BASELINE
-from dsgd_bench.analysis.standard.hours import law
 from dsgd_bench.cli import main
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.tools.recommender.conditions import Conditions
 from dsgd_bench.tools.recommender.prediction.candidates import CORE_ALGORITHMS
 from dsgd_bench.tools.sample_factors.factor import Source
+from dsgd_bench.tools.standard.hours import law
 from tests.support.studies.plans import only, predict
 
 pytestmark = pytest.mark.usefixtures("no_figures")

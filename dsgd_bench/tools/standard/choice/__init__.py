@@ -1,0 +1,1 @@
+"""The choice of forms and of confirming trials, by their predicted hours."""

@@ -1,0 +1,1 @@
+"""Figures of the predicted hours and speedups."""
