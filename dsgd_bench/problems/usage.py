@@ -31,6 +31,8 @@ class Usage:
         Whether markers overwrite some elements of the model vector.
     max_parameters : float
         A model with more parameters, including frozen ones, does not run here either.
+    probes_small_batches : bool
+        Whether the probes begin with batches that are smaller than `batch`.
     """
 
     batch: int = PROBE_BATCHES[-1]
@@ -39,6 +41,7 @@ class Usage:
     trains: bool = True
     is_marked: bool = False
     max_parameters: float = math.inf
+    probes_small_batches: bool = True
 
     @classmethod
     def in_trial(cls, trial: Trial) -> Self:
@@ -63,4 +66,6 @@ class Usage:
     @property
     def probe_batches(self) -> list[int]:
         """The `PROBE_BATCHES`, limited to `batch`, and then `batch`."""
+        if not self.probes_small_batches:
+            return [self.batch]
         return sorted({self.batch, *(min(size, self.batch) for size in PROBE_BATCHES)})

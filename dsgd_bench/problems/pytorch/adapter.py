@@ -8,10 +8,10 @@ Optimum   unknown
 
 Random numbers (dropout, augmentation) depend only on the trial's seed, the rank and the
 step. Buffers are local to each rank. Running statistics, such as batch norm's, are
-re-estimated from training samples before a model is evaluated, unless they are frozen.
-The module must not change its own trainable parameters. Float32 convolutions use TF32
-only if the study or the module's own code enables it. With a 16-bit precision, the
-module runs under `torch.autocast`.
+re-estimated from training samples before a model is evaluated, unless they are frozen
+or the evaluation does not read them. The module must not change its own parameters.
+Float32 convolutions use TF32 only if the study or the module's own code enables it.
+With a 16-bit precision, the module runs under `torch.autocast`.
 
 PyTorch allocates the activations in every step.
 """
@@ -22,6 +22,7 @@ import warnings
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -30,6 +31,7 @@ from typing import Any, cast
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch.utils._pytree import tree_leaves
 
 from dsgd_bench.arrays import Array, Device, on_gpu, to_host
 from dsgd_bench.errors import ConfigError, DsgdError, GpuMemoryError
@@ -52,6 +54,7 @@ from dsgd_bench.problems.pytorch.classification import (
     RegressionTask,
     checked_shape,
 )
+from dsgd_bench.problems.pytorch.datasets import DatasetSamples
 from dsgd_bench.problems.pytorch.denominators import uncompiled
 from dsgd_bench.problems.pytorch.hooks import BackwardPass
 from dsgd_bench.problems.pytorch.loader import (
@@ -65,8 +68,9 @@ from dsgd_bench.problems.pytorch.memory import (
     TorchContext,
     is_out_of_memory,
 )
+from dsgd_bench.problems.pytorch.meta_tensors import watch_meta_attributes
 from dsgd_bench.problems.pytorch.module_state import ModuleState
-from dsgd_bench.problems.pytorch.parameters import ParameterGuard
+from dsgd_bench.problems.pytorch.parameters import ParameterError, ParameterGuard
 from dsgd_bench.problems.pytorch.precision import (
     Autotuning,
     autocast_dtype,
@@ -109,9 +113,6 @@ MAX_STATISTICS_SAMPLES = 4096
 
 REESTIMATION_PASSES = 100
 """Training passes used to re-estimate statistics whose update rule is unknown."""
-
-REESTIMATION_BATCH = 64
-"""Samples in each of those passes."""
 
 PROBE_STEP = 1e-3
 """Largest change of a parameter between the models with which a module is probed."""
@@ -168,7 +169,31 @@ class TorchProblem(ProblemExtras):
             self._context, _torch_dtype(dtype), autocast_dtype(self._precision)
         )
         self._autotuning = Autotuning()
-        self._task = task = self._build_task(module, data, shape, arguments or {})
+        self._position: tuple[int, int] | None = None
+        self._loaded: tuple[int, bytes, Batch] | None = None
+        self._build(module, data, shape, arguments or {})
+        if not self.can_run:
+            return
+        with uncompiled():  # PyTorch compiles a function for only eight shapes
+            is_intact = self._probe()
+        if not is_intact:
+            self._usage = replace(usage, probes_small_batches=False)
+            self._build(module, data, shape, arguments or {})
+            with uncompiled():
+                self._probe()
+        if usage.is_marked:
+            self._hide_markers(torch.from_numpy(self._initial_model))
+
+    def _build(
+        self,
+        module: str,
+        data: LabeledData | None,
+        shape: tuple[int, ...],
+        arguments: Mapping[str, Any],
+    ) -> None:
+        """Build the user's module and data, and lay out the model vector."""
+        usage = self._usage
+        self._task = task = self._build_task(module, data, shape, arguments)
         self._subject = f"problem setting {task.key} = {loader.format_name(module)}"
         self.samples = len(task.train)
         self.held: int | None = len(task.validation or ())
@@ -194,13 +219,6 @@ class TorchProblem(ProblemExtras):
         self._uses_global_generators = task.lazy  # any sample may draw from them
         self._probe_batch = usage.probe_batches[0]
         self._least_batch = self._full_batch = 0
-        self._position: tuple[int, int] | None = None
-        self._loaded: tuple[int, bytes, Batch] | None = None
-        if self.can_run:
-            with uncompiled():  # PyTorch compiles a function for only eight shapes
-                self._probe()
-            if usage.is_marked:
-                self._hide_markers(flat)
 
     def _place_module(self) -> None:
         """Move the module to its device; a frozen base grows only where it must."""
@@ -253,6 +271,15 @@ class TorchProblem(ProblemExtras):
     def updates_buffers(self) -> bool:
         """Whether training may change a buffer, such as its batches' statistics."""
         return not self.can_run or self._buffers.are_updated
+
+    @property
+    def has_sparse_gradients(self) -> bool:
+        """Whether PyTorch computes a gradient of the module as a sparse tensor."""
+        for layer in self._module.modules():
+            is_table = isinstance(layer, torch.nn.Embedding | torch.nn.EmbeddingBag)
+            if is_table and layer.sparse and layer.weight.requires_grad:
+                return True
+        return self._backward.has_sparse_gradients
 
     @property
     def sums_loss(self) -> bool:
@@ -476,9 +503,9 @@ class TorchProblem(ProblemExtras):
             for samples, indices in sets:
                 first = split_evenly(indices, task.evaluation_batch)[0]
                 first = np.resize(first, self._full_batch or len(first))
-                with torch.no_grad(), self._explaining_lack_of_memory():
+                with torch.no_grad(), uncompiled(), self._explaining_lack_of_memory():
                     self._loss(samples.copy(first)).item()
-            self._module.train()
+            self._resume_training()
 
     @contextmanager
     def _explaining_lack_of_memory(self) -> Iterator[None]:
@@ -599,17 +626,28 @@ class TorchProblem(ProblemExtras):
     def _evaluation_mode(self, team: Team) -> Iterator[None]:
         """Enter evaluation mode, with buffers re-estimated for the bound model."""
         self._seed_generators(self.sample_seed)
-        with self._buffers.counters_preserved():
+        # A compiled module would be compiled again for these passes' mode and sizes.
+        with self._buffers.counters_preserved(), uncompiled():
             # This pass lets the guard detect writes that happen only in training mode.
             self._task.forward(self._random_batch(self._probe_batch))
             with torch.no_grad():
                 self._estimate_buffers(team)
+        self._guard.check_frozen()
         self._module.eval()
         try:
             with torch.no_grad():
                 yield
         finally:
-            self._module.train()
+            self._resume_training()
+
+    def _resume_training(self) -> None:
+        """Enter training mode, after which frozen parameters must stay as they are.
+
+        A change of the mode may round them: loralib merges its adapters in ``eval``.
+        """
+        self._module.train()
+        if self._usage.trains:  # a benchmark's times do not depend on the weights
+            self._guard.record_frozen()
 
     def _seed_generators(self, seed: int) -> None:
         """Seed the random number generators that the module uses."""
@@ -629,14 +667,11 @@ class TorchProblem(ProblemExtras):
         """Adapt running statistics to the bound model, using training samples."""
         if self._buffers.statistics:
             for number in range(REESTIMATION_PASSES):
-                size = self._full_batch or max(REESTIMATION_BATCH, self._probe_batch)
-                self._task.forward(self._random_batch(size, number))
+                self._task.forward(self._random_batch(self._usage.batch, number))
         if not self._buffers.norms:
             return
         self._seed_generators(self.sample_seed)
-        # Use a strided subsample, because files may be sorted by class.
-        step = -(-self.samples // MAX_STATISTICS_SAMPLES)
-        indices = np.arange(0, self.samples, step)
+        indices = self._list_statistics_samples()
 
         def run_forward(batch: Batch) -> None:
             self._task.forward(batch)
@@ -647,21 +682,35 @@ class TorchProblem(ProblemExtras):
         if team is not ALONE:
             self._buffers.average_over(team, len(passes[team.share]))
 
-    def _probe(self) -> None:
-        """Try the module in both modes, and reject it if it cannot be trained."""
+    def _list_statistics_samples(self) -> Indices:
+        """Return a strided subsample, because files may be sorted by class."""
+        return np.arange(0, self.samples, -(-self.samples // MAX_STATISTICS_SAMPLES))
+
+    def _probe(self) -> bool:
+        """Try the module in both modes, and reject it if it cannot be trained.
+
+        Returns False if the module now accepts our small batch but not the user's, as
+        one does that caches a tensor in the shape of its first batch.
+        """
         originals = [parameter.data for parameter in self._views.parameters]
         generators = generator_states()[:-1]
-        loss = self._probe_first_evaluation()
-        self._buffers = ModuleBuffers(self._module)
-        with self._context.on_stream():
-            self._buffers.classify(self._probe_training)
+        with watch_meta_attributes(self._module, self._subject):
+            loss = self._probe_first_evaluation()
+            self._buffers = ModuleBuffers(self._module)
+            with self._context.on_stream():
+                self._resume_training()
+                self._buffers.classify(self._probe_training)
+                self._guard.check_frozen()
         with self._context.on_stream(), self._buffers.preserved():
             if loss.isfinite():
                 self._reject_stale_views(originals)
         self._uses_global_generators |= generators != generator_states()[:-1]
         if isinstance(self._task, WorkloadTask):
             with self.preserve_state():
-                self._probe_other_batches(self._task)
+                if not self._probe_other_batches(self._task):
+                    return False
+                if self._usage.trains and self._buffers.norms:
+                    self._probe_statistics_batches(self._task)
             if self._usage.trains:
                 self._calibrate(self._task)
             with self._context.on_stream():
@@ -669,7 +718,12 @@ class TorchProblem(ProblemExtras):
                     self.caveats.append(PRIVATE_RANDOMNESS)
                 elif self._usage.trains:
                     self.first_samples = self._task.summarize_first_samples()
+        with self._context.on_stream():
+            if self._usage.trains:
+                self._buffers.ignore_unread(self._probe_results)
+            self._resume_training()
         self.release_vectors()
+        return True
 
     def _probe_first_evaluation(self) -> torch.Tensor:
         """Call `_probe_evaluation`; a workload may need the user's own batch size."""
@@ -677,11 +731,12 @@ class TorchProblem(ProblemExtras):
         try:
             return self._probe_evaluation(validate=validate)
         except ConfigError as error:
-            if not isinstance(task, WorkloadTask):
+            if isinstance(error, ParameterError) or not isinstance(task, WorkloadTask):
                 raise
-            self._use_full_batches(task, self._usage.batch)
-            with suppress(ConfigError):
-                return self._probe_evaluation(validate=validate)
+        self._use_full_batches(task, self._usage.batch)
+        try:
+            return self._probe_evaluation(validate=validate)
+        except ConfigError as error:
             if not self._fails_only_in_evaluation():
                 raise
             raise ConfigError(
@@ -700,19 +755,32 @@ class TorchProblem(ProblemExtras):
                 works.append(is_training)
         return works == [True]
 
-    def _probe_other_batches(self, task: WorkloadTask) -> None:
-        """Find whether a workload rejects the sizes beside its batch, as mixup does."""
+    def _probe_other_batches(self, task: WorkloadTask) -> bool:
+        """Find whether a workload rejects the sizes beside its batch, as mixup does.
+
+        Returns the result of `_probe`.
+        """
         batch = self._usage.batch
         if not self._full_batch:
             others = dict.fromkeys((min(3, batch - 1), batch - 1, batch + 1))
             if batch == 1 or any(map(self._accepts_batch, others)):
-                return
+                return True
             if not self._accepts_batch(batch):
-                return
+                return not self._accepts_batch(self._probe_batch)
         is_accepted = self._usage.trains and self._accepts_batch(task.evaluation_batch)
         self._use_full_batches(task, task.evaluation_batch if is_accepted else batch)
         self.needs_full_batches, self._least_batch = True, batch
         self.caveats.append(FULL_BATCHES)
+        return True
+
+    def _probe_statistics_batches(self, task: WorkloadTask) -> None:
+        """Estimate norm layers with the user's batch, unless ours are known to work."""
+        samples, batch = cast(DatasetSamples, task.train), self._usage.batch
+        parts = samples.split_for_statistics(self._list_statistics_samples())
+        sizes = set(map(len, parts)) - {batch}
+        is_too_large = max(map(len, parts)) > max(batch, task.evaluation_batch)
+        if is_too_large or not all(map(self._accepts_batch, sizes)):
+            samples.statistics_batch = batch
 
     def _use_full_batches(self, task: WorkloadTask, size: int) -> None:
         self._full_batch = size
@@ -720,11 +788,33 @@ class TorchProblem(ProblemExtras):
 
     def _calibrate(self, task: WorkloadTask) -> None:
         """Let a workload find how its loss and metric are pooled over batches."""
-        # With a layer of zeros, all samples would have the same loss.
+        is_exact = self._precision == "float32"
+        tolerance = POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE
+        with self._probing_without_zeros(), self._explaining_lack_of_memory():
+            self.caveats += task.calibrate(tolerance, self._usage.batch)
+
+    def _probe_results(self) -> list[torch.Tensor] | None:
+        """Return the loss of a fixed batch and a metric's input; None on a failure."""
+        task = self._task
+        self._seed_generators(self._seed)
+        batch = self._random_batch(self._full_batch or self._probe_batch)
+        with suppress(Exception), self._probing_without_zeros():
+            output = task.forward(batch)
+            results = [task.loss(output, batch)]
+            if isinstance(task, WorkloadTask) and task.metric is not None:
+                results += tree_leaves(task.prediction(output))
+            return [x.clone() for x in results if isinstance(x, torch.Tensor)]
+        return None
+
+    @contextmanager
+    def _probing_without_zeros(self) -> Iterator[None]:
+        """Evaluate the initial model with random values in place of its zeros.
+
+        A layer of zeros would hide all that precedes it from the loss.
+        """
         start = self._initial_model.copy()
         zeros = start == 0
         start[zeros] = np.random.default_rng(0).uniform(-0.1, 0.1, zeros.sum())
-        is_exact = self._precision == "float32"
         with (
             self._context.on_stream(),
             self._buffers.preserved(),
@@ -732,10 +822,10 @@ class TorchProblem(ProblemExtras):
             torch.no_grad(),
         ):
             self._module.eval()
-            tolerance = POOLING_TOLERANCE if is_exact else LOW_PRECISION_TOLERANCE
-            with self._explaining_lack_of_memory():
-                self.caveats += task.calibrate(tolerance, self._usage.batch)
-            self._module.train()
+            try:
+                yield
+            finally:
+                self._module.train()
 
     def _probe_evaluation(self, *, validate: bool = False) -> torch.Tensor:
         """Return the initial model's loss on one or two samples, on the host.
@@ -782,21 +872,22 @@ class TorchProblem(ProblemExtras):
                     self._backward.calibrate(
                         self._loss(self._random_batch(size, number))
                     )
-            except Exception as error:  # it is the user's code
-                if isinstance(error, DsgdError) and not error.__cause__:
-                    raise
+            except (ParameterError, GpuMemoryError):
+                raise
+            except Exception as error:  # noqa: BLE001 (it is the user's code)
                 failures.append(error)
             else:
                 return
+        failure = failures[-1]  # at the user's batch
         remedy = ", or raise problem.batch" if self._usage.batch == 1 else ""
-        if isinstance(failures[0], DsgdError):
-            raise ConfigError(f"{failures[0]}{remedy}") from failures[0].__cause__
+        if isinstance(failure, DsgdError):
+            raise ConfigError(f"{failure}{remedy}") from failure.__cause__
         raise ConfigError(
             f"{self._subject} fails in training mode "
-            f"({loader.describe_exception(failures[0])}); "
+            f"({loader.describe_exception(failure)}); "
             "make its forward and backward pass work in a plain PyTorch training loop"
             f"{remedy}"
-        ) from failures[0]
+        ) from failure
 
     def _reject_stale_views(self, originals: list[torch.Tensor]) -> None:
         """Reject a module that still reads the memory in which a parameter was created.

@@ -15,6 +15,10 @@ BufferCopies = dict[str, torch.Tensor]
 
 NORM_MOMENTS = ("running_mean", "running_var")
 
+NOISE_SCALES = (0.0, 1.0, 100.0)
+"""Sizes of the noise that shows whether an evaluation reads a buffer. A buffer that
+only decides a discrete choice, such as a router's bias, needs a large change."""
+
 
 class ModuleBuffers:
     """Saves, restores and classifies the buffers of a module.
@@ -43,6 +47,7 @@ class ModuleBuffers:
         self.statistics: set[str] = set()
         self._counters: set[str] = set()
         self._initial: BufferCopies = {}
+        self._trained: BufferCopies = {}
 
     @property
     def are_updated(self) -> bool:
@@ -66,11 +71,38 @@ class ModuleBuffers:
             train(2)
             self.statistics = self._changed_since(second)
             self._counters = updated - self.statistics
+            self._trained = self._save(self.statistics)
         self._initial = {
             name: initial.get(name, first[name])
             for name in updated | self._norm_buffers
         }
         self._load(self._initial)
+
+    def ignore_unread(self, evaluate: Callable[[], list[torch.Tensor] | None]) -> None:
+        """Clear `statistics` if other values in them leave an evaluation as it is.
+
+        ``evaluate()`` returns the results of one fixed batch, or None if it fails.
+        """
+        trained, self._trained = self._trained, {}
+        if not self.statistics:
+            return
+        with self.preserved():
+            expected = evaluate()
+        if expected is None:
+            return
+        random = torch.Generator().manual_seed(0)
+        for scale in NOISE_SCALES:
+            values = dict(trained)
+            for name, value in trained.items():
+                if value.is_floating_point():  # an integer may be an index
+                    noise = torch.rand(value.shape, generator=random).to(value)
+                    values[name] = value + scale * noise
+            with self.preserved():
+                self._load(values)
+                results = evaluate()
+            if results is None or not all(map(torch.equal, expected, results)):
+                return
+        self.statistics = set()
 
     @contextmanager
     def preserved(self) -> Iterator[None]:

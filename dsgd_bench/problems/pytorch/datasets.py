@@ -15,6 +15,7 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.problems.fingerprint import summarize_array
 from dsgd_bench.problems.pytorch.loader import seed_python_and_numpy
 from dsgd_bench.problems.pytorch.loader_pool import LoaderPool, Request
+from dsgd_bench.problems.pytorch.precision import choose_dtype
 from dsgd_bench.problems.pytorch.task import (
     Batch,
     Indices,
@@ -49,6 +50,8 @@ class DatasetSamples:
         The processes that read the batches of steps and of evaluations, if any.
     full_batch : int
         The size of all evaluation batches, if the workload rejects others; else 0.
+    statistics_batch : int
+        The size of all batches that estimate running statistics, if it is fixed.
     """
 
     def __init__(
@@ -63,7 +66,7 @@ class DatasetSamples:
         self._cached_bytes = 0.0
         self._is_random = False
         self.pool: LoaderPool | None = None
-        self.full_batch = 0
+        self.full_batch = self.statistics_batch = 0
         self.evaluation_batch = workload.evaluation_batch
         self.is_one_batch = self._length <= workload.evaluation_batch
 
@@ -95,19 +98,26 @@ class DatasetSamples:
 
     def batches(self, indices: Indices, share: slice = EVERY_BATCH) -> Iterator[Batch]:
         """Yield batches in a fixed random order, because a dataset may be sorted."""
-        return self._batches(indices, self.evaluation_batch, share)
+        parts = self.split(_shuffle(indices), self.evaluation_batch)
+        return self._read_batches(parts[share])
 
     def statistics_batches(
         self, indices: Indices, share: slice = EVERY_BATCH
     ) -> Iterator[Batch]:
-        """Yield batches whose size, unlike ``evaluation_batch``, the data determine."""
-        if self.full_batch:
-            return self._batches(indices, self.full_batch, share)
-        size = _size_of(self._evaluation_batch(indices[:2])) / len(indices[:2])
-        fitting = STATISTICS_BATCH_BYTES // size if 0 < size < math.inf else math.inf
+        """Yield the batches of `split_for_statistics`."""
+        return self._read_batches(self.split_for_statistics(indices)[share])
+
+    def split_for_statistics(self, indices: Indices) -> list[Indices]:
+        """Divide samples into batches whose size is not ``evaluation_batch``'s."""
+        order = _shuffle(indices)
+        if size := self.full_batch or self.statistics_batch:
+            return _split_fully(order, size)
+        nbytes = _size_of(self._evaluation_batch(indices[:2])) / len(indices[:2])
+        fitting = math.inf
+        if 0 < nbytes < math.inf:
+            fitting = STATISTICS_BATCH_BYTES // nbytes
         # Nearly equal parts of at most 3 samples never have a single one.
-        size = int(max(3, min(STATISTICS_BATCH, fitting)))
-        return self._batches(indices, size, share)
+        return split_evenly(order, int(max(3, min(STATISTICS_BATCH, fitting))))
 
     def fixed_batch(self, indices: Indices, variant: int = 0) -> Batch:
         """Return a batch whose random numbers depend only on the arguments."""
@@ -117,8 +127,7 @@ class DatasetSamples:
         """Divide samples into batches; a `full_batch` drops the incomplete last one."""
         if not self.full_batch:
             return split_evenly(indices, limit)
-        count = max(1, len(indices) // self.full_batch)
-        return list(np.resize(indices, (count, self.full_batch)))
+        return _split_fully(indices, self.full_batch)
 
     def is_reproducible(self) -> bool:
         """Return whether equal seeds give an equal batch, as far as it has tensors."""
@@ -151,9 +160,7 @@ class DatasetSamples:
                     summaries.append(summarize_array(values))
         return summaries
 
-    def _batches(self, indices: Indices, size: int, share: slice) -> Iterator[Batch]:
-        order = np.random.default_rng(0).permutation(indices)
-        parts = self.split(order, size)[share]
+    def _read_batches(self, parts: list[Indices]) -> Iterator[Batch]:
         ahead = self.pool.depth if self.pool else 0
         for k, part in enumerate(parts):
             batch = self._evaluation_batch(part, parts[k + 1 : k + 1 + ahead])
@@ -237,7 +244,7 @@ class DatasetSamples:
         """Move nested tensors to the device, and convert floats to the model's type."""
         device = self._placement.context.device
         if isinstance(value, torch.Tensor):
-            dtype = self._placement.dtype if value.is_floating_point() else value.dtype
+            dtype = choose_dtype(value, self._placement.dtype)
             return value.to(device, dtype, copy=copy)
         if isinstance(value, Mapping):
             return {key: self._place(item, copy=copy) for key, item in value.items()}
@@ -259,6 +266,15 @@ class DatasetSamples:
             has_target = len(batch) > 1 and self._workload.loss is not None
             return Batch(size, batch[-1], tuple(batch[:-1] if has_target else batch))
         return Batch(size, batch, (batch,))
+
+
+def _shuffle(indices: Indices) -> Indices:
+    return np.random.default_rng(0).permutation(indices)
+
+
+def _split_fully(indices: Indices, size: int) -> list[Indices]:
+    """Return batches of exactly `size` samples; too few samples are repeated."""
+    return list(np.resize(indices, (max(1, len(indices) // size), size)))
 
 
 def _accepted_keywords(model: torch.nn.Module) -> frozenset[str]:

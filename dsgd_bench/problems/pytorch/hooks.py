@@ -20,13 +20,18 @@ class BackwardPass:
     The pass runs in the calling thread, and a hook reports immediately. On a GPU the
     kernels are then only queued, but the callback queues its work on the same stream.
     No parameter therefore needs an event or a synchronization.
+
+    Attributes
+    ----------
+    has_sparse_gradients : bool
+        Whether `calibrate` has seen a sparse gradient.
     """
 
     def __init__(
         self, views: ParameterViews, guard: ParameterGuard, context: TorchContext
     ) -> None:
         self._views, self._guard, self._context = views, guard, context
-        self._overlap = True
+        self._overlap, self.has_sparse_gradients = True, False
         self._hooked = False
         self._ready: ReadyCallback | None = None
         self._unreported = 0
@@ -53,11 +58,15 @@ class BackwardPass:
             if index not in first_values:  # on the host, to spare a GPU one model
                 first_values[index] = value.to("cpu", copy=True)
 
-        handles = [
-            parameter.register_post_accumulate_grad_hook(partial(record_value, index))
-            for index, parameter in enumerate(self._views.parameters)
-            if parameter.requires_grad
-        ]
+        def record_layout(gradient: torch.Tensor | None) -> None:
+            self.has_sparse_gradients |= gradient is not None and gradient.is_sparse
+
+        handles = []
+        for index, parameter in enumerate(self._views.parameters):
+            if parameter.requires_grad:
+                hook = partial(record_value, index)
+                handles.append(parameter.register_post_accumulate_grad_hook(hook))
+                handles.append(parameter.register_hook(record_layout))
         if loss.requires_grad:  # otherwise backward() has the clearer message
             handles.append(loss.register_hook(record_pass))
         try:

@@ -12,6 +12,7 @@ import torch
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.backend_flags import load_recording_flags
+from dsgd_bench.problems.pytorch.meta_tensors import reject_meta_tensors
 from dsgd_bench.problems.torch_models import MODELS
 
 _trained_parameters = weakref.WeakValueDictionary[int, torch.Tensor]()
@@ -119,12 +120,12 @@ def check_module(module: Any, name: str, setting: str = "module") -> None:
         raise ConfigError(
             f"{subject} has no parameters to train; set requires_grad on at least one"
         )
+    reject_meta_tensors(module, subject)
     for key, p in trained.items():
-        if isinstance(p, torch.nn.parameter.UninitializedParameter) or p.is_meta:
+        if isinstance(p, torch.nn.parameter.UninitializedParameter):
             raise ConfigError(
-                f"parameter {key} of {subject} is "
-                "uninitialized; give lazy layers explicit sizes, and create the module "
-                "on the CPU"
+                f"parameter {key} of {subject} is uninitialized; give lazy layers "
+                "explicit sizes"
             )
         if p.layout != torch.strided:
             raise ConfigError(

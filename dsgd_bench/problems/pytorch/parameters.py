@@ -1,9 +1,13 @@
-"""Detection of PyTorch modules that modify their own trainable parameters.
+"""Binding of a PyTorch module to a model vector, and detection of its writes to it.
 
 The model vector belongs to the algorithm. It may be a temporary copy or memory that
 other ranks read, so a change made by the module would be lost or would corrupt an
 exchange. Writes that preserve the values, such as a weight cap that is not reached or
-``RNN.flatten_parameters``, are harmless and allowed.
+``RNN.flatten_parameters``, are harmless and allowed. Frozen parameters are not part of
+a snapshot, so they must not change either.
+
+The vector has no padding, so one tensor of an odd size misaligns all later ones. The
+module computes with aligned copies of those, which are refreshed for every gradient.
 """
 
 from collections import defaultdict
@@ -18,7 +22,14 @@ from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.memory import ParameterViews
 
 ALIGNMENT_BYTES = 16
-"""Alignment that the GPU kernels of `torch.compile` may rely on."""
+"""Alignment that grouped products, tensor cores and `torch.compile` rely on."""
+
+WORD_TYPES = {1: torch.uint8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+"""Integer types by their size in bytes, in which a tensor's bits are summed."""
+
+
+class ParameterError(ConfigError):
+    """A module uses one of its parameters in a way that a trial cannot reproduce."""
 
 
 class ParameterGuard:
@@ -65,11 +76,30 @@ class ParameterGuard:
             if parameter is not None and parameter.requires_grad
         ]
         self._scratch: dict[int, torch.Tensor] = {}
+        self._aligned: dict[int, torch.Tensor] = {}
+        self._checksums: dict[str, int] = {}
         self._reject_overlap()
 
-    def error(self, name: str, reason: str) -> ConfigError:
+    def error(self, name: str, reason: str) -> ParameterError:
         """Return the error for a parameter that cannot be trained."""
-        return ConfigError(f"parameter {name} of {self._subject} {reason}")
+        return ParameterError(f"parameter {name} of {self._subject} {reason}")
+
+    def record_frozen(self) -> None:
+        """Record the values with which `check_frozen` compares."""
+        self._checksums = _sum_frozen_bits(self._module)
+
+    def check_frozen(self) -> None:
+        """Raise `ParameterError` if a frozen parameter has changed since its record."""
+        if not self._checksums:
+            return
+        for name, checksum in _sum_frozen_bits(self._module).items():
+            if checksum != self._checksums.get(name, checksum):
+                raise self.error(
+                    name,
+                    "is frozen, but the module changes it, so earlier models could not "
+                    "be evaluated as they were; keep it constant, or register it as a "
+                    "buffer, which is estimated again for each evaluation",
+                )
 
     @contextmanager
     def bound_to(self, x: Array, *, isolated: bool = False) -> Iterator[None]:
@@ -77,7 +107,8 @@ class ParameterGuard:
 
         With `isolated`, the module works on a copy that is then compared with `x`.
         That also detects in-place writes through ``.data``, but allocates. Otherwise
-        only parameters that were written in an earlier isolated context are copied.
+        only misaligned parameters are copied, and those that were written in an earlier
+        isolated context.
 
         Raises
         ------
@@ -87,7 +118,12 @@ class ParameterGuard:
         parameters, parts = self._views.parameters, self._views.bind_model(x)
         copies = self._scratch
         if isolated:
-            copies = dict(enumerate(map(_empty_aligned_like, parts)))
+            copies = {}
+            for index, part in enumerate(parts):
+                aligned = self._aligned.get(index)
+                copies[index] = torch.empty_like(part) if aligned is None else aligned
+        else:
+            parts = self._align(parts)
         for index, copy in copies.items():
             parameters[index].data = copy.copy_(parts[index])
         versions = [parameter._version for parameter in parameters]
@@ -105,6 +141,20 @@ class ParameterGuard:
         except BaseException:
             self._views.clear_cache()  # the next block binds every parameter again
             raise
+
+    def _align(self, parts: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Bind misaligned parameters to copies; return the tensors that all view."""
+        bound, sources, targets = list(parts), [], []
+        for index, part in enumerate(parts):
+            if part.data_ptr() % ALIGNMENT_BYTES and index not in self._scratch:
+                if index not in self._aligned:
+                    self._aligned[index] = torch.empty_like(part)
+                self._views.parameters[index].data = bound[index] = self._aligned[index]
+                sources.append(part)
+                targets.append(bound[index])
+        if targets:
+            torch._foreach_copy_(targets, sources)
+        return bound
 
     def _compare(self, index: int, part: torch.Tensor) -> None:
         """Bind a parameter to `part` again, unless its values have changed."""
@@ -159,14 +209,24 @@ class ParameterGuard:
                 )
 
 
-def _empty_aligned_like(part: torch.Tensor) -> torch.Tensor:
-    """Return a tensor at the same offset from an aligned address as a contiguous one.
+def _sum_frozen_bits(module: torch.nn.Module) -> dict[str, int]:
+    """Return a checksum of each frozen parameter, which needs no copy of it.
 
-    A model is compiled on these copies, and Inductor assumes that a parameter that is
-    aligned then stays aligned.
+    Quantized weights are left out, because their layers may repack them.
     """
-    offset = part.data_ptr() % ALIGNMENT_BYTES // part.element_size()
-    return part.new_empty(offset + part.numel())[offset:].view(part.shape)
+    checksums = {}
+    for name, parameter in module.named_parameters():
+        if parameter.requires_grad or torch.nn.parameter.is_lazy(parameter):
+            continue
+        values = parameter.data
+        if type(values) is not torch.Tensor or values.layout != torch.strided:
+            continue
+        if values.is_complex():
+            values = torch.view_as_real(values.resolve_conj())
+        if values.is_floating_point():
+            word = WORD_TYPES[values.element_size()]
+            checksums[name] = int(values.view(word).sum(dtype=word))
+    return checksums
 
 
 def _overlapping_pair(tensors: dict[str, torch.Tensor]) -> tuple[str, str] | None:

@@ -60,13 +60,23 @@ def move_module(
     dtype: torch.dtype,
     unconverted: Collection[torch.nn.Parameter],
 ) -> None:
-    """Call ``module.to``, but let the `unconverted` parameters keep their type."""
-    values = {parameter: parameter.data for parameter in unconverted}
-    for parameter in values:
-        parameter.data = parameter.new_empty(0)
-    module.to(device, dtype)
-    for parameter, value in values.items():
-        parameter.data = value.to(device)
+    """Move a module, and convert its tensors except the `unconverted` parameters."""
+
+    def convert(tensor: torch.Tensor) -> torch.Tensor:
+        if tensor in unconverted:
+            return tensor
+        return tensor.to(choose_dtype(tensor, dtype))
+
+    # ``module.to(dtype)`` would discard the imaginary parts of complex tensors.
+    module.to(device)
+    module._apply(convert)
+
+
+def choose_dtype(tensor: torch.Tensor, dtype: torch.dtype) -> torch.dtype:
+    """Return the type of a tensor in a trial that computes in the real type `dtype`."""
+    if tensor.is_complex():
+        return dtype.to_complex()
+    return dtype if tensor.is_floating_point() else tensor.dtype
 
 
 def describe_mixed_precision(dtype: torch.dtype | None, *, has_images: bool) -> str:

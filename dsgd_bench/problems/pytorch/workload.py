@@ -19,8 +19,8 @@ class Workload:
       none of the keys, the call is ``model(batch)``.
 
     Tensors are moved to the trial's device, and floating-point tensors are converted to
-    its ``dtype``. The module must not write to its parameters; a write through
-    ``.data`` is detected only during evaluation.
+    its ``dtype``. Complex tensors stay complex. The module must not write to its
+    parameters, even to frozen ones; some writes are detected only during evaluation.
 
     Attributes
     ----------
@@ -73,7 +73,9 @@ class Workload:
     - An unused parameter has a zero gradient, so momentum and weight decay still apply
       to it.
     - Buffers are not averaged. Each evaluation estimates running statistics, such as
-      those of BatchNorm, anew from training samples.
+      those of BatchNorm, anew from training samples, unless it does not read them.
+    - The trainable parameters are views of one vector. If one has a size that is not a
+      multiple of 16 bytes, each gradient first copies the later ones to aligned memory.
     - Buffers and Python attributes are not checkpointed, and simulated ranks share one
       module. If training depends on such state, as with spectral norm, a resumed or
       simulated trial differs from an uninterrupted MPI run.

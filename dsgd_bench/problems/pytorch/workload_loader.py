@@ -13,6 +13,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.arguments import WORKLOAD_ARGUMENTS, find_workload
 from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
+from dsgd_bench.problems.pytorch.meta_tensors import reject_meta_tensors
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.spec.schema import did_you_mean
@@ -132,6 +133,7 @@ def _check_options(workload: Workload, code: UserCode) -> None:
             remedy = "give a function, or an instance such as nn.CrossEntropyLoss()"
             raise code.error(f"returns {_describe(value)} as {key}", remedy)
         if isinstance(value, torch.nn.Module):
+            reject_meta_tensors(value, f"the workload's {key}")
             shared = set(workload.model.parameters())
             if any(p.requires_grad and p not in shared for p in value.parameters()):
                 remedy = "make them part of the model, or freeze them"

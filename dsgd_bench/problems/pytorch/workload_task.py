@@ -20,6 +20,7 @@ from dsgd_bench.problems.pytorch.datasets import DatasetSamples
 from dsgd_bench.problems.pytorch.loader_pool import LoaderPool, Request
 from dsgd_bench.problems.pytorch.measurement import Measurement, Quantity, WorkloadMeter
 from dsgd_bench.problems.pytorch.pooling_probe import PoolingMethod, choose_method
+from dsgd_bench.problems.pytorch.precision import move_module
 from dsgd_bench.problems.pytorch.scoring import Score
 from dsgd_bench.problems.pytorch.task import (
     Batch,
@@ -160,7 +161,7 @@ class WorkloadTask:
             self.metric = MetricInfo(workload.metric_name, workload.higher_is_better)
         for function in (workload.loss, workload.metric):
             if isinstance(function, torch.nn.Module):  # it may have class weights
-                function.to(placement.context.device, placement.dtype)
+                move_module(function, placement.context.device, placement.dtype, ())
 
     @property
     def sums_loss(self) -> bool:

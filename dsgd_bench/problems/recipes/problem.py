@@ -210,7 +210,8 @@ class ImageProblem(TorchProblem):
         source = partial(image_workload, self._recipe, self._data)
         return WorkloadTask(*source(model), self._placement, source)
 
-    def _probe(self) -> None:
+    def _probe(self) -> bool:
         self._buffers = ModuleBuffers(self._module)
         with self._context.on_stream():
             self._buffers.classify(lambda _: None)  # it has only those of batch norm
+        return True

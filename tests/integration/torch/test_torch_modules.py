@@ -337,7 +337,7 @@ INVALID_MODULES = [
     ("no_parameters", {}, "no parameters to train"),
     ("complex_ones", {}, "complex64"),
     ("of_two_types", {}, "more than one dtype: torch.float32, torch.float64"),
-    ("elsewhere", {}, "is uninitialized"),
+    ("elsewhere", {}, "is on the meta device"),
     ("lazy", {}, "is uninitialized"),
     ("no_scores", {}, r"must return logits of shape \(2, 4\)"),
     ("too_few_scores", {}, r"returns shape \(2, 3\) for 2"),

@@ -538,9 +538,9 @@ REJECTED = {
     StoredView: r"parameter first\.weight .* through a view",
     Lazy: r"parameter middle\.weight .* is uninitialized",
     SparseParameter: r"parameter middle\.weight .* is sparse",
-    AuxiliaryHead: "type tuple for 2 samples in training mode",
+    AuxiliaryHead: "type tuple for 96 samples in training mode",
     TupleInEvaluation: "type tuple for 2 samples in evaluation mode",
-    StackedHeads: r"shape \(2, 2, 4\) for 2 samples in training mode",
+    StackedHeads: r"shape \(2, 96, 4\) for 96 samples in training mode",
     Detached: "fails in training mode .*does not require grad",
 }
 

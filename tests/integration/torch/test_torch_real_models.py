@@ -1,6 +1,5 @@
 """What a trial does for a real model: its flags, its memory and its compilation."""
 
-import numpy as np
 import pytest
 
 from dsgd_bench import problems
@@ -20,13 +19,12 @@ import torch
 from torch.utils.data import TensorDataset
 
 {top}
-SEEN = []
 
 class Model(torch.nn.Module):
     def __init__(self):
         super().__init__()
         self.scale = torch.nn.Parameter(torch.ones(()))
-        self.layer, self.seen = torch.nn.Linear(3, 2), SEEN
+        self.layer = torch.nn.Linear(3, 2)
 
     def forward(self, inputs):
         {forward}
@@ -83,14 +81,6 @@ def test_flags_of_a_file_hold_in_all_its_trials_and_in_no_other(
         assert read_flags() == expected
         problems.make_for(other)
         assert read_flags() == ("highest", False, True)
-
-
-def test_probes_see_parameters_at_the_alignment_of_the_training(tmp_path):
-    forward = "SEEN.append(self.layer.weight.data_ptr() % 16)"
-    problem = problems.make_for(read_trial(tmp_path / "model.py", forward=forward))
-    x = problem.initial()
-    problem.gradient(x, np.arange(4), np.zeros_like(x))
-    assert set(problem.module.seen) == {4}  # it follows one float32
 
 
 @pytest.mark.parametrize(
