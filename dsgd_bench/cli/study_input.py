@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from dsgd_bench.cli import benchmark_options, node_options, size_option
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names
@@ -84,7 +85,6 @@ def read_named_study(
 def _load_study(
     arguments: argparse.Namespace, changes: Sequence[str], node_sizes: Sequence[int]
 ) -> "Study":
-    from dsgd_bench.config import networks
     from dsgd_bench.config.cells import candidates
     from dsgd_bench.study import allocation, loader
 
@@ -94,7 +94,7 @@ def _load_study(
     machine = read_machine(arguments)
     sizes, job = node_sizes or machine.node_sizes, node_sizes
     if arguments.nodes_of == "network":
-        sizes = machine.node_sizes or networks.node_sizes_of(arguments.profile)
+        sizes = machine.node_sizes or Cluster(arguments.profile).node_sizes
     elif not job and (arguments.nodes_of == "job" or machine.local):
         job = allocation.find_allocation(machine)
     node_options.check_job_nodes(arguments.node_gpus, job)
@@ -125,7 +125,7 @@ def describe_site(arguments: argparse.Namespace) -> "Site":
         arguments.rank_nodes,
         arguments.gather_gpus,
         arguments.gather_places,
-        getattr(arguments, "profile", None),
+        Cluster(getattr(arguments, "profile", None)),
         trains=getattr(arguments, "trains", False),
         results=getattr(arguments, "results", None),
     )

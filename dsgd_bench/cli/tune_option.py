@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import add_machine_option
 from dsgd_bench.cli.study_input import read_machine, read_named_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.io import printing
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import DEFAULT_PRESET
@@ -63,7 +64,7 @@ def search_setup(
     machine = read_machine(arguments)
     return TuningSetup(
         arguments.results,
-        search_profile(study, profile),
+        Cluster(search_profile(study, profile)),
         machine,
         jobs or max(1, int(provenance.usable_cores())),
         announce=printing.print_stderr,

@@ -2,156 +2,98 @@
 
 import math
 from collections.abc import Callable
-from pathlib import Path
-from typing import NamedTuple
+from dataclasses import replace
+from functools import partial
 
 from msgspec import structs
 
-from dsgd_bench.config import from_dict, groups, nodes
+from dsgd_bench.config import from_dict, groups, nodes, sweep
 from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, searches
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.study import read_study
+from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.validation import link_rates
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io import user_text
 from dsgd_bench.spec.network import (
     DEFAULT_PRESET,
-    PRESETS,
-    LinkSpec,
+    GPU_UPDATE,
+    PCIE_STAGING,
+    PRESET_SOURCES,
     NetworkSpec,
-    OperationSpec,
 )
 from dsgd_bench.spec.ranges import Seed
-from dsgd_bench.spec.schema import did_you_mean, read_value
+from dsgd_bench.spec.schema import read_value
 from dsgd_bench.spec.trial import Study, Trial
 
 
-class NodeChanges(NamedTuple):
-    """The GPUs of a node, and the bit/s of all its NICs; None keeps a network's own."""
-
-    gpus: int | None = None
-    bandwidth: float | None = None
-
-    def apply(self, network: NetworkSpec) -> NetworkSpec:
-        """Return a network of such nodes, with at most one NIC per GPU."""
-        if self.gpus:
-            rails = min(network.rails, self.gpus)
-            network = structs.replace(network, ranks_per_node=self.gpus, rails=rails)
-        if self.bandwidth:
-            per_nic = self.bandwidth / network.rails
-            link = structs.replace(network.inter_node, bandwidth=per_nic)
-            network = with_inter_node_link(network, link)
-        return network
-
-
-SAME_NODES = NodeChanges()
-
-
-def with_inter_node_link(network: NetworkSpec, link: LinkSpec) -> NetworkSpec:
-    """Return a network with a different inter-node latency and bandwidth.
-
-    Measured costs are adjusted to match: bandwidths scale with the link bandwidth, and
-    each RMA operation changes by twice the change in latency (a round trip). The
-    minimum all-reduce time is only ever reduced, because the simulated rounds already
-    account for a higher latency.
-    """
-    old, measured = network.inter_node, network.allreduce
-    bandwidth_ratio = link.bandwidth / old.bandwidth if old.bandwidth else 1.0
-    added_latency = link.latency - old.latency
-    operations = {
-        kind: OperationSpec(
-            max(0.0, cost.seconds + 2 * added_latency), cost.bandwidth * bandwidth_ratio
-        )
-        for kind, cost in old.operations.items()
-    }
-    latency_ratio = (
-        1 + added_latency / (old.latency + old.overhead) if added_latency < 0 else 1.0
-    )
-    return structs.replace(
-        network,
-        inter_node=structs.replace(link, operations=operations),
-        allreduce=structs.replace(
-            measured,
-            seconds=measured.seconds * latency_ratio,
-            bandwidth=measured.bandwidth * bandwidth_ratio,
-        ),
-    )
-
-
 def resolve_network(profile: str, ranks: int) -> NetworkSpec:
-    """Return the named preset, or the network that a machine profile describes.
-
-    Raises
-    ------
-    ConfigError
-        If there is no such preset or file, or the profile does not support `ranks`.
-    """
-    if profile in PRESETS:
-        return PRESETS[profile]
-    if not user_text.exists(Path(profile)):
-        suggestion = did_you_mean(profile, PRESETS)
-        raise ConfigError(
-            f"the profile {profile[:80]}{suggestion} is neither a file nor a network "
-            "preset: give the path of a machine profile, or one of "
-            f"{', '.join(PRESETS)}"
-        )
-    from dsgd_bench.spec import machine_profile
-
-    return machine_profile.read_profile(Path(profile)).network(ranks)
+    """Return the named preset, or the network that a machine profile describes."""
+    return Cluster(profile).build_network(ranks)
 
 
-def network_for(trial: Trial, profile: str | None, group_ranks: int) -> NetworkSpec:
-    """Return the network for a trial without one; by default `DEFAULT_PRESET`.
+def network_for(trial: Trial, cluster: Cluster, group_ranks: int) -> NetworkSpec:
+    """Return the nodes and links of a cluster for a trial that has no network.
 
     A preset that describes only the links between nodes gets nodes of `group_ranks`
     ranks, so that each group fits on one, or the nodes that the trial asks for.
-
-    Raises
-    ------
-    ConfigError
-        See `resolve_network`.
     """
-    name = profile or DEFAULT_PRESET
-    network = resolve_network(name, trial.mpi_ranks)
-    if name in PRESETS and network.ranks_per_node == 1:
-        per_node = trial.ranks_per_node or group_ranks
-        return structs.replace(network, ranks_per_node=per_node)
-    return network
+    network = cluster.build_network(trial.mpi_ranks)
+    if cluster.node_sizes:
+        return network
+    return structs.replace(network, ranks_per_node=trial.ranks_per_node or group_ranks)
 
 
-def node_sizes_of(profile: str | None) -> tuple[int, ...]:
-    """Return a network's ranks per node; empty if a preset describes only links.
+def place_trial(
+    trial: Trial, cluster: Cluster, tables: Table, group_ranks: int
+) -> NetworkSpec:
+    """Return the network on which a trial of a study with `tables` is simulated.
 
-    Raises
-    ------
-    ConfigError
-        See `resolve_network`.
+    On a cluster with GPUs, it pays for their updates and for staging, unless the study
+    has written these costs or asks for CPUs.
     """
-    name = profile or DEFAULT_PRESET
-    size = resolve_network(name, 1).ranks_per_node
-    return () if name in PRESETS and size == 1 else (size,)
+    own = trial.network
+    if own:
+        network = cluster.change_nodes(own)
+    else:
+        network = network_for(trial, cluster, group_ranks)
+    has_gpus = cluster.requests_gpus or network.name in PRESET_SOURCES
+    keys = set()
+    for name in ("compute", "network"):
+        for table in sweep.alternatives({name: tables.get(name, {})}):
+            keys.update(".".join(path) for path, _ in sweep.leaves(table))
+    is_on_cpus = "compute.device" in keys and trial.compute.device == "cpu"
+    # A benchmark's simulation always names the CPU, and a trace has its own costs.
+    if not has_gpus or (is_on_cpus and not trial.benchmark) or not tables:
+        return network
+    update, staging = GPU_UPDATE, network.staging
+    if "network.update.rate" in keys:
+        update = network.update
+    elif own:
+        update = structs.replace(network.update, rate=GPU_UPDATE.rate)
+    if "network.staging.bandwidth" not in keys:
+        staging = PCIE_STAGING
+    return structs.replace(network, update=update, staging=staging)
 
 
-def with_nodes_of(study: Study, profile: str | None) -> Study:
-    """Return the study with its nodes, for size or for groups, being a profile's.
+def with_nodes_of(study: Study, cluster: Cluster) -> Study:
+    """Return the study with its nodes, for size or for groups, being a cluster's.
 
     Raises
     ------
     ConfigError
-        See `resolve_network`; also if the nodes do not divide the ranks.
+        If the profile is invalid, or the nodes do not divide the ranks.
     """
     if nodes.is_sized_by_nodes(study):  # a machine's nodes must keep their ranks
         is_open = not (has_network(study) or study.node_sizes or study.allocation)
-        sizes = node_sizes_of(profile) if is_open else ()
+        sizes = cluster.node_sizes if is_open else ()
         return read_study(study, node_sizes=sizes) if sizes else study
-    written = study.tables.get("study", {}).get("ranks_per_worker")
-    values = written if isinstance(written, list | tuple) else [written]
-    if profile is None or groups.NODE not in values or has_network(study):
+    written = sweep.as_list(study.tables.get("study", {}).get("ranks_per_worker"))
+    if cluster.profile is None or groups.NODE not in written or has_network(study):
         return study
     ranks = max(trial.mpi_ranks for trial in study.trials)
-    per_node = resolve_network(profile, ranks).ranks_per_node
-    return read_study(study, node_sizes=[per_node])
+    return read_study(study, node_sizes=[cluster.build_network(ranks).ranks_per_node])
 
 
 def has_network(study: Study) -> bool:
@@ -159,23 +101,23 @@ def has_network(study: Study) -> bool:
     return any(trial.network is not None for trial in study.trials)
 
 
-def with_simulated_network(
-    study: Study,
-    profile: str | None = None,
-    seed: int | None = None,
-    node: NodeChanges = SAME_NODES,
-) -> Study:
-    """Return the study with every trial simulated over a network.
+def check_profile(study: Study, cluster: Cluster) -> None:
+    """Raise a `ConfigError` if a study has a network other than the named profile."""
+    names = {trial.network.name for trial in study.trials if trial.network}
+    if cluster.profile and names - {cluster.profile}:
+        raise ConfigError(
+            f"{study.path}: the study has its own [network] table: omit the profile, "
+            "in --profile or the machine file, or change the keys of that table"
+        )
 
-    Parameters
-    ----------
-    profile : str, optional
-        Preset name or machine profile for a study that specifies no network. Defaults
-        to `DEFAULT_PRESET`.
-    seed : int, optional
-        Seed of the scheduler; different seeds give different interleavings.
-    node : NodeChanges, optional
-        Changes to the network's nodes. The study must have been read for their size.
+
+def with_simulated_network(
+    study: Study, cluster: Cluster = DEFAULT_CLUSTER, seed: int | None = None
+) -> Study:
+    """Return the study with every trial simulated on a cluster, or its own network.
+
+    The study must have been read for the cluster's nodes. Different scheduler seeds
+    give different interleavings.
 
     Raises
     ------
@@ -183,33 +125,27 @@ def with_simulated_network(
         If a trial cannot be simulated, or the network cannot be built.
     """
     study = benchmark_targets.with_simulated_gradients(study)
-    if not has_network(study):
-        default = None if study.node_sizes else DEFAULT_PRESET
-        study = with_nodes_of(study, profile or default)
-        written = [x for x in study.trials if not x.cell.is_per_node] or study.trials
-        group_ranks = math.lcm(*(trial.ranks_per_worker for trial in written))
+    check_profile(study, cluster)
+    has_table = has_network(study)
+    if not (has_table or study.node_sizes or cluster.profile):
+        study = with_nodes_of(study, replace(cluster, profile=DEFAULT_PRESET))
+    else:
+        study = with_nodes_of(study, cluster)
+    written = [x for x in study.trials if not x.cell.is_per_node] or study.trials
+    group_ranks = math.lcm(*(trial.ranks_per_worker for trial in written))
+    choose_network = partial(
+        place_trial, cluster=cluster, tables=study.tables, group_ranks=group_ranks
+    )
 
-        def choose_network(trial: Trial) -> NetworkSpec:
-            return node.apply(network_for(trial, profile, group_ranks))
+    def distribute(trial: Trial) -> tuple[int, ...]:
+        simulated = structs.replace(trial, network=choose_network(trial))
+        return nodes.NodeLayout().distribute(simulated)
 
-        def place(trial: Trial) -> tuple[int, ...]:
-            simulated = structs.replace(trial, network=choose_network(trial))
-            return nodes.NodeLayout().distribute(simulated)
-
-        study = with_networks(regrouping.regroup(study, place), choose_network)
+    if not has_table:
+        study = with_networks(regrouping.regroup(study, distribute), choose_network)
         link_rates.check_simulated(study.trials, study.tables, has_table=False)
-    elif profile is not None:
-        raise ConfigError(
-            f"{study.path}: the study has its own [network] table: omit the profile, "
-            "or change the keys of that table"
-        )
-    elif node != SAME_NODES:
-        study = with_networks(study, lambda trial: node.apply(_network_with(trial)))
-    if node.bandwidth and all(trial.planned_nodes == 1 for trial in study.trials):
-        raise ConfigError(
-            "--bandwidth describes the links between nodes, but all ranks are on one "
-            "node: remove it, or give more --nodes"
-        )
+    elif any(choose_network(trial) != trial.network for trial in study.trials):
+        study = with_networks(study, choose_network)
     if seed is not None:
         seed = read_value(from_dict.to_builtins(seed), Seed, "the scheduler seed")
         study = with_networks(study, lambda trial: _network_with(trial, seed=seed))
@@ -223,19 +159,15 @@ def with_simulated_network(
     return benchmark_targets.reduced_for_simulation(study)
 
 
-def with_cpu_cost(study: Study, profile: str | None) -> Study:
+def with_cpu_cost(study: Study, cluster: Cluster) -> Study:
     """Return a simulated study with the profile's measured CPU cost of transfers.
 
     Raises
     ------
     ConfigError
-        If `profile` is not a machine profile that contains this measurement.
+        If the cluster has no machine profile that contains this measurement.
     """
-    from dsgd_bench.spec import machine_profile
-
-    sharing = None
-    if profile is not None and profile not in PRESETS:
-        sharing = machine_profile.read_profile(Path(profile)).sharing
+    sharing = cluster.measured.sharing if cluster.measured else None
     if sharing is None:
         raise ConfigError(
             "--on-cpu needs the measured CPU cost of transfers: give a --profile that "

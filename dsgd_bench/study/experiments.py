@@ -11,6 +11,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
 from dsgd_bench.config import networks, problem_rule, sweep, tuned
 from dsgd_bench.config.cells import forms, problem_parts, protocols, resolve
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.plugins import loader
@@ -69,17 +70,12 @@ def read_experiment(
     Raises
     ------
     ConfigError
-        If an option does not apply, or a snapshot has trials without final settings.
+        If an option does not apply.
     """
     if confirms and any(trial.benchmark for trial in study.trials):
         raise ConfigError(
             "--confirm does not apply to a benchmark, which checks its advice by "
             "itself: remove the option"
-        )
-    if any(trial.is_open for trial in study.trials):
-        raise ConfigError(
-            "an earlier release has left the forms of this job's trials to its probes: "
-            "submit the study again"
         )
     row_keys: tuple[str, ...] = ROW_KEYS
     for name, replaced in own_batch.REPLACED_KEYS.items():
@@ -250,7 +246,8 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
         cell=CellSpec(problem=example.cell.problem),
     )
     if example.network:
-        trial = structs.replace(trial, network=networks.network_for(trial, None, 1))
+        network = networks.network_for(trial, DEFAULT_CLUSTER, 1)
+        trial = structs.replace(trial, network=network)
     trial = problem_rule.with_current(trial)
     return structs.replace(trial, sources=loader.sources_used_by(trial.flat().values()))
 

@@ -10,6 +10,7 @@ from msgspec import structs
 from dsgd_bench.analysis import stand_in
 from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, requests, scaling, throttle
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.overrides.model_options import DILUTED
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.workload_settings import names_workload
@@ -18,7 +19,6 @@ from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     allocation,
@@ -45,8 +45,8 @@ class Site:
         The node of each rank, inside an MPI job.
     gather_gpus, gather_places : callable
         Return the GPU and the cores of each rank, inside an MPI job; collective.
-    profile : str or None
-        The preset or machine profile of a simulated network.
+    cluster : Cluster
+        The cluster of a simulation, and of the simulated searches of tuning.
     trains : bool
         Whether the command runs or submits the study, unlike ``plan`` or ``status``.
     results : Path or None
@@ -58,7 +58,7 @@ class Site:
     rank_nodes: Sequence[str] = ()
     gather_gpus: Callable[[], Sequence[str]] = tuple
     gather_places: Callable[[], Sequence[LocalPlacement]] = tuple
-    profile: str | None = None
+    cluster: Cluster = DEFAULT_CLUSTER
     trains: bool = True
     results: Path | None = None
 
@@ -121,7 +121,7 @@ def warn_of_shared_gpus(study: Study, site: Site) -> None:
 
 def _fit_critical_batch(study: Study, site: Site) -> Study:
     if site.nodes_of == "network" and nodes.is_sized_by_nodes(study):
-        study = networks.with_nodes_of(study, site.profile)
+        study = networks.with_nodes_of(study, site.cluster)
     fitted = scaling.with_critical_batch(study)
     if fitted is not study:
         _announce(scaling.ASSUMPTION)
@@ -173,8 +173,7 @@ def _count_nodes(trial: Trial, site: Site) -> int:
 def _fit_to_problem(study: Study, site: Site) -> Study:
     study = optimizer_fit.with_families(study)
     is_simulated = site.nodes_of == "network"
-    profile = (site.profile or DEFAULT_PRESET) if is_simulated else None
-    study = message_fit.fit_to_model(study, profile)
+    study = message_fit.fit_to_model(study, site.cluster if is_simulated else None)
     if (fitted := batch_fit.omit_balancing(study)) is not study:
         study = fitted
         _announce(f"balanced all-reduce is omitted, because {batch_fit.REASON}")

@@ -27,7 +27,7 @@ from stacked_times import Simulations, is_all_reduce, plan_trials
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config import naming, networks, read_study
-from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER
 from dsgd_bench.spec.trial import (
     BudgetSpec,
     ScheduleSpec,
@@ -105,7 +105,7 @@ def name_condition(trial: Trial) -> str:
 def list_trials(variant: str, folder: Path) -> Iterator[Trial]:
     """Yield the sweep's trials; of another variant, those that can decide a lead."""
     changes = ["study.ranks=8", "large_messages.throttled=true", *VARIANTS[variant]]
-    study = fit_to_model(read_study("sweep", changes), DEFAULT_PRESET)
+    study = fit_to_model(read_study("sweep", changes), DEFAULT_CLUSTER)
     for trial in plan_trials(networks.with_simulated_network(study), folder):
         facts, condition = ALGORITHMS[trial.algorithm.kind], name_condition(trial)
         if facts.control or (facts.loses_messages and condition == LARGE):

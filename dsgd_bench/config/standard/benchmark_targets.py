@@ -24,8 +24,6 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import (
     CPU_UPDATE,
     GPU_UPDATE,
-    PCIE_STAGING,
-    PRESET_SOURCES,
     PRESETS,
 )
 from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
@@ -108,7 +106,7 @@ def reduced_for_simulation(study: Study) -> Study:
     first_forms = set(map(id, split_alternatives(study.trials)[0]))
     keeps_budget = bool(budgets.given_limits(study.tables))
     trials = (
-        _reduced(_with_memory_costs(trial), keeps_budget=keeps_budget)
+        _reduced(_with_update_cost(trial), keeps_budget=keeps_budget)
         for trial in study.trials
         if not trial.repeat or trial.mpi_ranks <= MAX_RANKS_WITH_REPEATS
         if trial.planned_nodes <= MAX_NODES_WITH_PILOT or id(trial) in first_forms
@@ -120,8 +118,8 @@ def reduced_for_simulation(study: Study) -> Study:
     return structs.replace(study, trials=tuple(trials))
 
 
-def _with_memory_costs(trial: Trial) -> Trial:
-    """Return a trial whose preset charges for updates and, on GPUs, for staging.
+def _with_update_cost(trial: Trial) -> Trial:
+    """Return a trial whose preset charges for updates, as those of GPU nodes do.
 
     An emulated gradient has a GPU's time, so it meets a GPU's update on every preset.
     A machine profile has its measured costs, and a study's own values are kept.
@@ -129,17 +127,13 @@ def _with_memory_costs(trial: Trial) -> Trial:
     network = trial.network
     if trial.compute.update != "added" or not network or network.name not in PRESETS:
         return trial
-    has_gpus = network.name in PRESET_SOURCES
-    if not network.update.rate:
-        emulates_gpu = trial.benchmark and trial.benchmark.gradients == EMULATED
-        costs = GPU_UPDATE if has_gpus or emulates_gpu else CPU_UPDATE
-        if emulates_gpu and not has_gpus:
-            trial = structs.replace(trial, has_corrected_update=True)
-        update = structs.replace(costs, codecs=network.update.codecs)
-        network = structs.replace(network, update=update)
-    if has_gpus and not network.staging.bandwidth:
-        network = structs.replace(network, staging=PCIE_STAGING)
-    return structs.replace(trial, network=network)
+    if network.update.rate:
+        return trial
+    costs = CPU_UPDATE
+    if trial.benchmark and trial.benchmark.gradients == EMULATED:
+        costs, trial = GPU_UPDATE, structs.replace(trial, has_corrected_update=True)
+    update = structs.replace(costs, codecs=network.update.codecs)
+    return structs.replace(trial, network=structs.replace(network, update=update))
 
 
 def _reduced(trial: Trial, *, keeps_budget: bool) -> Trial:

@@ -9,7 +9,7 @@ into chunks as in a real run.
 Staging adds no cost to NCCL's collectives, to IPC windows on a single node, to kernels
 that access host memory, or to 16-bit conversions.
 
-No preset sets staging. `recommend` and the standard benchmark assume a nominal PCIe 4.0
+Every simulation of a cluster with GPUs, and `recommend`, assume a nominal PCIe 4.0
 x16 bus (252 Gbit/s) for each GPU, and 40 Gbit/s for a core, from the 100 MiB host
 exchange in ``results/gpu/transports.txt``. That is a best case: real GPUs and NICs may
 share a PCIe switch, whose uplink a staged byte crosses twice. To model that, lower

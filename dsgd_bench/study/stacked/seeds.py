@@ -12,8 +12,8 @@ from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.analysis.corrections import OUTER_OPTIMIZERS
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.config import networks
 from dsgd_bench.config.cells import search_fit
+from dsgd_bench.config.cluster import with_inter_node_link
 from dsgd_bench.config.rate_scaling import scale_optimizer
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec import communication, own_batch
@@ -160,7 +160,7 @@ def _build_network(trial: Trial, run: RunMetrics) -> NetworkSpec:
             seconds = run.target.all_reduce / search_fit.count_transfers(placed)
             bandwidth = 8 * model_bytes / seconds
             link = structs.replace(network.inter_node, bandwidth=bandwidth)
-            network = networks.with_inter_node_link(network, link)
+            network = with_inter_node_link(network, link)
     sent = communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
     return structs.replace(network, wire_bytes=round(sent * model_bytes))
 

@@ -10,6 +10,7 @@ from threadpoolctl import threadpool_limits
 
 from dsgd_bench import config
 from dsgd_bench.api.execution import positive_int
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import environment
 from dsgd_bench.io import files, printing
@@ -91,7 +92,7 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
     resolved = read_study(study, changes, node_sizes=machine_spec.node_sizes)
     setup = TuningSetup(
         Path(results),
-        search_profile(resolved, None if profile is None else str(profile)),
+        Cluster(search_profile(resolved, None if profile is None else str(profile))),
         machine_spec,
         positive_int(jobs, "jobs"),
         silent=not progress,

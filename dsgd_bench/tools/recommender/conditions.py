@@ -10,7 +10,7 @@ from typing import Any, Literal
 from msgspec import structs
 
 from dsgd_bench.config import from_dict, networks
-from dsgd_bench.config.networks import with_inter_node_link
+from dsgd_bench.config.cluster import Cluster, with_inter_node_link
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec import model_size
@@ -297,7 +297,7 @@ def network_of(
     other worker, only the first rank communicates.
     """
     network = networks.resolve_network(given.profile, ranks)
-    network = networks.NodeChanges(given.gpus_per_node).apply(network)
+    network = Cluster(ranks_per_node=given.gpus_per_node).change_nodes(network)
     if given.ranks_per_worker not in (None, 1):
         allreduce = structs.replace(network.allreduce, ungrouped=True)
         network = structs.replace(network, allreduce=allreduce)

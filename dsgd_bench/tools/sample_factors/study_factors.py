@@ -19,6 +19,7 @@ from msgspec import structs
 
 from dsgd_bench.analysis.mechanism import budget_warning
 from dsgd_bench.config import networks, tuned
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
@@ -65,7 +66,7 @@ class EfficiencyStudy:
     def __init__(self, study: Study, setup: TuningSetup) -> None:
         if not study.tables:
             raise ConfigError(f"{study.path} is a trace: give a study file")
-        study = networks.with_nodes_of(study, setup.profile)
+        study = networks.with_nodes_of(study, setup.cluster)
         try:
             options = tuned.tune_options(study.tables)
             self._configurations = configurations.configurations_of(study, options)
@@ -185,7 +186,7 @@ class EfficiencyStudy:
         trial = configurations.without_timing(task.trial, simulated=simulated)
         setup = self._setup
         if trial is not task.trial:
-            setup = replace(setup, profile=None)
+            setup = replace(setup, cluster=DEFAULT_CLUSTER)
         trial = study_tuning.stand_in_for(trial, self._tuner, setup)
         return replace(task, trial=structs.replace(trial, seed=0, repeat=0))
 

@@ -8,6 +8,7 @@ from msgspec import structs
 
 from dsgd_bench.config import networks, read_study, tuned
 from dsgd_bench.config.cells import resolve
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
@@ -78,7 +79,7 @@ def _simulate_on_cpu(study: Study) -> Study:
     trials = []
     for trial in map(search_runs.move_to_cpu, study.trials):
         network = trial.network or networks.network_for(
-            trial, None, trial.ranks_per_worker
+            trial, DEFAULT_CLUSTER, trial.ranks_per_worker
         )
         trials.append(structs.replace(trial, network=network))
     return structs.replace(study, trials=tuple(trials))

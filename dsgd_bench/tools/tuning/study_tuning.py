@@ -13,12 +13,12 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import networks, read_study, sweep, tuned
 from dsgd_bench.config.cells import candidates
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
@@ -54,8 +54,8 @@ class TuningSetup:
     ----------
     results : Path
         The results folder; the logs of the searches are kept below it.
-    profile : str, optional
-        Network preset or machine profile for a study without a network.
+    cluster : Cluster
+        The simulated cluster of a study without a network.
     jobs : int
         Number of searches that are simulated in parallel.
     announce : callable
@@ -66,7 +66,7 @@ class TuningSetup:
     """
 
     results: Path
-    profile: str | None = None
+    cluster: Cluster = DEFAULT_CLUSTER
     machine: Machine = Machine()  # noqa: RUF009 (it is immutable)
     jobs: int = 1
     silent: bool = False
@@ -129,7 +129,7 @@ def tune_study(study: Study, setup: TuningSetup) -> TunedStudy:
         )
     candidates.check_tunable(study)
     study = write_pilot_settings(study, setup.results, setup.machine, setup.announce)
-    study = candidates.close(networks.with_nodes_of(study, setup.profile))
+    study = candidates.close(networks.with_nodes_of(study, setup.cluster))
     try:
         options = tuned.tune_options(study.tables)
         tasks = search_tasks(study, options)  # reports invalid ranges before any run
@@ -246,11 +246,11 @@ def make_tuner(
     seeds = range(first, first + min(repeats, MAX_CHECKED_SEEDS))
     tuner = Tuner(options, SimulatorBackend(), folder, seeds)
     has_network = networks.has_network(study)
-    if has_network and (options.backend == "mpi" or setup.profile):
-        unwanted = "the profile" if setup.profile else "tune.backend"
+    networks.check_profile(study, setup.cluster)
+    if has_network and options.backend == "mpi":
         raise ConfigError(
             f"{study.path}: the study has its own [network] table: remove that table "
-            f"or {unwanted}"
+            "or tune.backend"
         )
     reason = "tune.backend is mpi"
     if options.backend != "mpi":
@@ -261,11 +261,7 @@ def make_tuner(
                 raise ConfigError(f"{study.path}: {error}") from None
             reason = str(error)
         else:
-            network = (
-                "the study's network"
-                if has_network
-                else setup.profile or DEFAULT_PRESET
-            )
+            network = "the study's network" if has_network else setup.cluster.name
             setup.announce(f"searching in the simulator, on {network}")
             return tuner
     plan.check(study, setup.machine)
@@ -310,7 +306,7 @@ def stand_in_for(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
     if tuner.backend.name == "mpi" or trial.network is not None:
         return trial
     trial = search_runs.move_to_cpu(trial)
-    network = networks.network_for(trial, setup.profile, trial.ranks_per_worker)
+    network = networks.network_for(trial, setup.cluster, trial.ranks_per_worker)
     trial = structs.replace(trial, network=network)
     if trial.compute.mode == "measured":
         trial = backends.emulated(trial, _gradient_seconds(trial, tuner.folder))

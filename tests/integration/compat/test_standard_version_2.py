@@ -7,6 +7,7 @@ import pytest
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import networks
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.network import GPU_UPDATE
 from dsgd_bench.tools.history import archive
@@ -32,7 +33,7 @@ def update_rates(folder):
 
 def test_the_trials_keep_their_ids():
     study = db.read_study("standard", ["study.nodes=4", "study.repeats=1"])
-    planned = networks.with_simulated_network(study, "ethernet-10").trials
+    planned = networks.with_simulated_network(study, Cluster("ethernet-10")).trials
     folders = {folder.job.parent.name for folder in trials.find(Path("simulated"))}
     assert folders == set(map(trial_id, planned))
 

@@ -7,6 +7,7 @@ import pytest
 from dsgd_bench.batch.groups import TrialGroup
 from dsgd_bench.cli.commands.plan import print_plan
 from dsgd_bench.config import groups, naming, networks, read_study, select_ranks
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.to_toml import format_study
 from dsgd_bench.errors import ConfigError
@@ -43,7 +44,7 @@ def test_a_sweep_keeps_the_id_and_the_stored_form_of_single_ranks():
 def test_the_default_network_has_the_nodes_of_its_preset():
     emulated = {"compute.mode": "emulated", "compute.seconds": 0.1}
     study = read_study(TABLES, {KEY: "node", **emulated})
-    named = networks.with_simulated_network(study, networks.DEFAULT_PRESET)
+    named = networks.with_simulated_network(study, Cluster("ethernet-10"))
     assert networks.with_simulated_network(study).trials == named.trials
 
 

@@ -5,6 +5,7 @@ from msgspec import structs
 
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.cells import candidates, node_forms, protocols
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.nodes import NodeLayout
 from dsgd_bench.errors import ConfigError
@@ -109,10 +110,8 @@ def test_a_simulation_groups_the_ranks_of_its_own_nodes():
     former = read_study("sweep", changes)
     measured = read_study("sweep", changes, allocation=[2] * 4)
     for gpus, expected in (None, []), (2, [2]), (4, [4]), (8, []):
-        node = networks.NodeChanges(gpus)
-        studies = [
-            networks.with_simulated_network(x, node=node) for x in (former, measured)
-        ]
+        node = Cluster(ranks_per_node=gpus)
+        studies = [networks.with_simulated_network(x, node) for x in (former, measured)]
         assert list_ids(studies[0].trials) == list_ids(studies[1].trials)
         assert [x.ranks_per_worker for x in list_grouped(studies[0])] == expected
 

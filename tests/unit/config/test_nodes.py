@@ -3,6 +3,7 @@
 import pytest
 
 from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import Trial
@@ -69,9 +70,11 @@ def test_a_node_can_be_one_worker():
 def test_a_simulation_takes_the_nodes_of_its_network():
     own = tables(nodes=[2, 8]) | {"network": {"ranks_per_node": 4}}
     assert sizes(read_study(own, allocation=[3, 3])) == [(2, 8), (8, 32)]
-    name = next(name for name, x in networks.PRESETS.items() if x.ranks_per_node == 8)
-    simulated = networks.with_simulated_network(read_study(tables(nodes=2)), name)
-    same = networks.with_simulated_network(read_study(tables(ranks=16)), name)
+    name = "nvlink-infiniband"
+    simulated = networks.with_simulated_network(
+        read_study(tables(nodes=2)), Cluster(name)
+    )
+    same = networks.with_simulated_network(read_study(tables(ranks=16)), Cluster(name))
     assert simulated.trials == same.trials
 
 

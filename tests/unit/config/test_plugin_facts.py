@@ -133,7 +133,7 @@ def simulate(tmp_path, monkeypatch):
         study = db.read_study(STUDY | tables, name="s")
         before = set(tmp_path.glob("results/s/*/trace.h5"))
         simulate_study(
-            networks.with_simulated_network(study, None, None),
+            networks.with_simulated_network(study),
             tmp_path / "results",
             SilentDisplay(),
         )

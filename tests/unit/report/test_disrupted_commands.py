@@ -71,7 +71,7 @@ class Command:
     @cached_property
     def study(self):
         study = db.read_study("tiny.toml", self.changes)
-        return networks.with_simulated_network(study, None, None)
+        return networks.with_simulated_network(study)
 
     @property
     def ids(self):

@@ -8,6 +8,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.network import Interconnect
 from dsgd_bench.spec import machine_profile
@@ -228,10 +229,12 @@ def test_update_throughput_comes_from_the_largest_size():
 def test_uses_fitted_contention_and_cpu_cost_on_request(profile_path):
     sharing = machine_profile.Contention(2, 1024, {}, 1.5, 0.8, cpu_rate=3e9)
     structs.replace(make_profile(far=True), sharing=sharing).write(profile_path)
-    study = networks.with_simulated_network(read_study(SMOKE), str(profile_path))
+    study = networks.with_simulated_network(
+        read_study(SMOKE), Cluster(str(profile_path))
+    )
     for each, rate in (
         (study, 0.0),
-        (networks.with_cpu_cost(study, str(profile_path)), 3e9),
+        (networks.with_cpu_cost(study, Cluster(str(profile_path))), 3e9),
     ):
         spec = each.trials[0].network
         assert spec is not None
@@ -243,7 +246,7 @@ def test_reads_the_oldest_profile_format(profile_path):
     written = json.loads(profile_path.read_text())
     assert not {"updates", "sharing", "codecs"} & set(written)
     spec = (
-        networks.with_simulated_network(read_study(SMOKE), str(profile_path))
+        networks.with_simulated_network(read_study(SMOKE), Cluster(str(profile_path)))
         .trials[0]
         .network
     )
@@ -269,4 +272,4 @@ def test_estimates_contention_from_rings_with_one_rank_per_node(per_node, ports)
 def test_cpu_cost_needs_a_measurement(profile_path):
     for profile in (None, "ethernet-10", str(profile_path)):
         with pytest.raises(ConfigError, match="probed on several nodes, or set"):
-            networks.with_cpu_cost(read_study(SMOKE), profile)
+            networks.with_cpu_cost(read_study(SMOKE), Cluster(profile))

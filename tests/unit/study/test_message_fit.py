@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dsgd_bench.config import read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.study import message_fit, problem_cache
 from tests.support.paths import ROOT
 
@@ -44,7 +45,7 @@ def test_the_forms_follow_the_models_own_transfer_time(
     read_sweep, parameters, changes, network, has_forms
 ):
     study = read_sweep(parameters, UNDISTURBED, *changes)
-    fitted = message_fit.fit_to_model(study, *network)
+    fitted = message_fit.fit_to_model(study, *map(Cluster, network))
 
     assert len(fitted.trials) - len(list_forms(fitted)) == len(study.trials)
     kinds = {trial.algorithm.kind for trial in list_forms(fitted)}
@@ -92,5 +93,5 @@ def test_every_algorithm_pays_for_the_update_of_a_large_model(
     read_sweep, parameters, changes, profile, rule
 ):
     study = read_sweep(parameters, UNDISTURBED, *changes)
-    fitted = message_fit.fit_to_model(study, profile)
+    fitted = message_fit.fit_to_model(study, profile and Cluster(profile))
     assert {trial.compute.update for trial in fitted.trials} == {rule}

@@ -4,6 +4,7 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.config import read_machine, read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
@@ -68,7 +69,7 @@ def test_a_model_size_is_probed_and_later_sizes_extend_the_experiment():
 def test_all_sizes_get_the_critical_batch_above_16_ranks(
     size, profile, is_diluted, capsys
 ):
-    site = Site(Machine(), "network", profile=profile)
+    site = Site(Machine(), "network", cluster=Cluster(profile))
     study = prepare(*ONE_CELL, size, site=site)
     assert ("assumes --critical-batch 25600" in capsys.readouterr().err) == is_diluted
     written = prepare(*ONE_CELL, size, *MODEL, site=site)

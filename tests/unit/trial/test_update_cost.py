@@ -5,6 +5,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.config import identity, networks, shipped
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.study import read_study
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
@@ -87,7 +88,7 @@ def test_nested_streams_add_up():
     [
         ("added", "ethernet-10", presets.GPU_UPDATE, presets.StagingSpec()),
         ("added", "nvlink-efa", presets.GPU_UPDATE, presets.PCIE_STAGING),
-        ("partly-included", "nvlink-efa", UpdateSpec(), presets.StagingSpec()),
+        ("partly-included", "ethernet-10", UpdateSpec(), presets.StagingSpec()),
     ],
 )
 def test_benchmark_charges_presets_for_memory(rule, preset, update, staging):
@@ -95,7 +96,7 @@ def test_benchmark_charges_presets_for_memory(rule, preset, update, staging):
     standard = read_study(
         shipped.STUDIES / "standard.toml", changes | {"study.ranks": 16}
     )
-    trials = networks.with_simulated_network(standard, preset).trials
+    trials = networks.with_simulated_network(standard, Cluster(preset)).trials
     assert trials
     for trial in trials:
         assert (trial.network.update, trial.network.staging) == (update, staging)

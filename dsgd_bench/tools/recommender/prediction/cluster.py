@@ -8,7 +8,7 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
-from dsgd_bench.config.networks import with_inter_node_link
+from dsgd_bench.config.cluster import with_inter_node_link
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.exchanges.codecs import FLOAT32_BYTES
 from dsgd_bench.exchanges.collective.batch_shares import MIN_GAIN, divide_batch

@@ -12,6 +12,7 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.metrics.node_traffic import inter_node_bytes
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.flow_network import create_interconnect
 from dsgd_bench.report import read_report
@@ -180,7 +181,7 @@ def test_a_group_across_nodes_is_rejected():
 )
 def test_groups_fit_the_nodes_of_a_preset(profile, size, per_node):
     study = grouped_study({"study.ranks_per_worker": [1, size]}, network=False)
-    trials = networks.with_simulated_network(study, profile).trials
+    trials = networks.with_simulated_network(study, Cluster(profile)).trials
     assert {trial.network.ranks_per_node for trial in trials} == {per_node}
     assert {trial.ranks_per_worker for trial in trials} == {1, per_node}
 
