@@ -14,6 +14,7 @@ profile = "{profile}"
 links.bandwidth = 100e9
 [slurm]
 template = "mpich.sbatch.j2"
+time = "60"
 ranks_per_node = 4
 gpus_per_node = {gpus}
 """
