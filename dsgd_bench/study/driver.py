@@ -5,6 +5,7 @@ answer shows are copied into the study's folder, which is all that a report read
 """
 
 import filecmp
+import hashlib
 import math
 import shutil
 import time
@@ -47,14 +48,15 @@ from dsgd_bench.sweep.stages import (
     Stage,
     drive,
 )
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import pending, trials
 from dsgd_bench.trace.trials import TrialLocator
 
 Result = TypeVar("Result")
 
 Record = Callable[..., AbstractContextManager[object]]
 """A function that records a study as the folder's command, while its trials run.
-With ``is_round``, the study extends the command, which keeps its place among others."""
+With ``is_round``, the study extends the command, which keeps its place among others.
+``reservation`` is the key under which `begin_sweep` has announced the command."""
 
 RETRY_SECONDS = 1.0
 """The pause before another try at a run that has failed, or that is locked."""
@@ -91,15 +93,37 @@ class Place:
     announce: Callable[[str], None] = printing.print_stderr
 
 
-def review_stored_runs(study: Study, results: Path, venue: Venue) -> None:
-    """Move aside the stale runs of a plan of several batches, and restore others.
+def begin_sweep(study: Study, results: Path, venue: Venue) -> None:
+    """Make a command its folder's latest one, and review the stored runs.
 
-    Each batch reviews only its own folder. After a stop in the pilot, the answer would
-    still be that of other conditions.
+    The folder's answer is incomplete from here until `run_sweep` has recorded the
+    trials of its own. Call this after the input has been checked.
+
+    Raises
+    ------
+    ConfigError, TraceError
+        See `review.review` and `pending.record`, or if the enclosing job has ended.
     """
-    is_stored = (results / study.name).exists()
-    if is_stored and not plan.has_one_batch(read_experiment(study)):
+    folder = results / study.name
+    is_stored = folder.exists()
+    first = next(plan.sweep(read_experiment(study)))
+    key = _identify_command(study)
+    if key and (is_stored or not first.is_last):
+        stopping.check_job_not_ended()  # before anything is written
+        sizes = {trial.mpi_ranks for trial in study.trials}
+        pending.begin(folder, key, sizes, reserves=not first.is_last)
+    if is_stored and not first.is_last:  # each batch reviews only its own subfolder
         review.review_all_stages(study, results, venue)
+    elif is_stored and key:
+        review.review(first.trials, folder, venue)
+
+
+def _identify_command(study: Study) -> str:
+    """Return the key of a command's reservation, which a repetition shares."""
+    if not study.tables or study.trials[0].benchmark:
+        return ""  # a job's snapshot, a repeated trace and a benchmark reserve nothing
+    ids = "".join(map(trial_id, study.trials))
+    return hashlib.sha256(ids.encode()).hexdigest()[:12]
 
 
 def run_sweep(
@@ -257,7 +281,8 @@ class Driver:
         omitted = [each.trial for each in batch.omitted]
         self.answer = structs.replace(self._study, trials=(*batch.trials, *omitted))
         due = []
-        with self._place.record(self.answer, is_round=bool(self._answered)):
+        is_round, key = bool(self._answered), _identify_command(self._study)
+        with self._place.record(self.answer, is_round=is_round, reservation=key):
             for each in batch.omitted:
                 self._store_omission(each)
             for trial in batch.trials:

@@ -17,7 +17,7 @@ from dsgd_bench.trace.trials import RUNNING
 
 
 @contextmanager
-def recorded(
+def recorded(  # noqa: PLR0913
     study: Study,
     results: Path,
     *,
@@ -25,13 +25,20 @@ def recorded(
     line: str = "",
     is_call: bool = False,
     is_round: bool = False,
+    reservation: str = "",
 ) -> Iterator[None]:
     """Call `pending.record` for a study that runs in the block, and list its trials.
 
     The list has a lease, so that it ends with a command that is killed.
     """
     pending.record(
-        study, results, is_part=is_part, line=line, is_call=is_call, is_round=is_round
+        study,
+        results,
+        is_part=is_part,
+        line=line,
+        is_call=is_call,
+        is_round=is_round,
+        reservation=reservation,
     )
     folder = results / study.name
     own = folder / RUNNING / uuid.uuid4().hex

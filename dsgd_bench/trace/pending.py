@@ -1,8 +1,8 @@
 """The trials that were requested for a results folder, but have not started.
 
 A trial has a folder only once it starts. Without this record, a study that was
-interrupted, or partly rejected by the batch system, would look complete. If a job has
-yet to choose the trials of a size, one entry stands for all of them.
+interrupted, or partly rejected by the batch system, would look complete. If a command
+or its job has yet to choose the trials of a size, one entry stands for all of them.
 """
 
 import re
@@ -39,7 +39,7 @@ MAX_NAMED_ALGORITHMS = 8
 _DESCRIPTION = re.compile(r"(?P<algorithm>.*?) on (?P<ranks>\d{1,9}) ranks?\b")
 
 
-def record(
+def record(  # noqa: PLR0913
     study: Study,
     results: Path,
     *,
@@ -47,24 +47,55 @@ def record(
     line: str = "",
     is_call: bool = False,
     is_round: bool = False,
+    reservation: str = "",
 ) -> None:
     """Record a study as the latest command, and list its trials that have not started.
 
-    They replace the earlier list, unless the study `is_part` of a larger one. Which
-    other trials stay missing follows from the `command_record`, which describes the
-    remaining arguments.
+    They replace the earlier list, unless the study `is_part` of a larger one or another
+    command has started since `begin`. Which other trials stay missing follows from the
+    `command_record`, which describes the remaining arguments.
 
     Raises
     ------
     TraceError
         If the record of commands is damaged.
     """
+    folder = results / study.name
     record_command(
-        study, results, is_subset=False, line=line, is_call=is_call, is_round=is_round
+        study,
+        results,
+        is_subset=False,
+        line=line,
+        is_call=is_call,
+        is_round=is_round,
+        reservation=reservation,
     )
-    _forget_sizes(results / study.name)
     extends = is_part or is_round or command_record.adds_repeats(study)
-    update_list(results / study.name, study.trials, extends=extends)
+    with suppress(OSError, TraceError):
+        awaited = read_awaited_sizes(folder)
+        if reservation and not any(name.startswith(reservation) for name in awaited):
+            extends = True
+    update_list(folder, study.trials, extends=extends)
+    forget_sizes(folder, reservation)
+
+
+def begin(folder: Path, key: str, sizes: Iterable[int], *, reserves: bool) -> None:
+    """List the sizes of a command that starts as missing, until `record` gets `key`.
+
+    If the command `reserves` its place, one that starts later stays the latest. No
+    trial leaves the list, because the command may yet fail. Raises as `record`.
+    """
+    with suppress(OSError), lock_records(folder):
+        if reserves:
+            command_record.reserve(folder, [key])
+        listed: dict[str, str] = {}
+        with suppress(TraceError):
+            listed = _read_list(folder / PENDING_FILE)
+        for name in _select_sizes(listed):
+            del listed[name]
+        for ranks in sizes:
+            listed |= _describe_size(key, ranks)
+        _write_list(folder, listed)
 
 
 def reserve(folder: Path, keys: Sequence[str], *, is_part: bool) -> None:
@@ -74,7 +105,7 @@ def reserve(folder: Path, keys: Sequence[str], *, is_part: bool) -> None:
     """
     with suppress(OSError), lock_records(folder):
         command_record.reserve(folder, keys)
-    _forget_sizes(folder)
+    forget_sizes(folder)
     update_list(folder, extends=is_part)
 
 
@@ -84,7 +115,7 @@ def record_reserved(study: Study, results: Path, key: str, line: str) -> None:
     with suppress(OSError), lock_records(folder):
         command_record.add(study, folder, line=line, reservation=key)
     update_list(folder, study.trials)
-    _forget_sizes(folder, {f"{key}{trial.mpi_ranks}" for trial in study.trials})
+    forget_sizes(folder, key, {trial.mpi_ranks for trial in study.trials})
 
 
 def await_size(folder: Path, key: str, ranks: int) -> None:
@@ -94,18 +125,21 @@ def await_size(folder: Path, key: str, ranks: int) -> None:
     """
     with suppress(OSError, TraceError), lock_records(folder):
         listed = _read_list(folder / PENDING_FILE)
-        listed[f"{key}{ranks}"] = WHOLE_SIZE + pluralize(ranks, "rank")
-        _write_list(folder, listed)
+        _write_list(folder, listed | _describe_size(key, ranks))
 
 
-def _forget_sizes(folder: Path, names: Collection[str] | None = None) -> None:
-    """Remove the named entries of `await_size`, or else all of them."""
+def _describe_size(key: str, ranks: int) -> dict[str, str]:
+    return {f"{key}{ranks}": WHOLE_SIZE + pluralize(ranks, "rank")}
+
+
+def forget_sizes(folder: Path, key: str = "", sizes: Collection[int] = ()) -> None:
+    """Remove the awaited sizes; by default all of them, and those of every key."""
     if not (folder / PENDING_FILE).exists():
         return
     with suppress(OSError, TraceError), lock_records(folder):
         listed = _read_list(folder / PENDING_FILE)
-        for name in _select_sizes(listed):
-            if names is None or name in names:
+        for name, description in _select_sizes(listed).items():
+            if name.startswith(key) and (not sizes or read_ranks(description) in sizes):
                 del listed[name]
         _write_list(folder, listed)
 
@@ -171,7 +205,7 @@ def read_ranks(description: str) -> int | None:
     return int(match["ranks"]) if match else None
 
 
-def record_command(
+def record_command(  # noqa: PLR0913
     study: Study,
     results: Path,
     *,
@@ -179,6 +213,7 @@ def record_command(
     line: str = "",
     is_call: bool = False,
     is_round: bool = False,
+    reservation: str = "",
 ) -> None:
     """Add a study to its folder's `command_record`, unless it is a benchmark."""
     folder = results / study.name
@@ -195,6 +230,7 @@ def record_command(
             line=line,
             is_call=is_call,
             is_round=is_round,
+            reservation=reservation,
         )
 
 

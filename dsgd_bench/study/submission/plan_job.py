@@ -178,7 +178,7 @@ def drive(request: PlanRequest, place: Place) -> tuple[StudyOutcome, Study] | No
     """Do a job's task; return and raise as `driver.run_sweep`, but None for a pilot."""
 
     @contextmanager
-    def record(answer: Study, **_: bool) -> Iterator[None]:
+    def record(answer: Study, **_: object) -> Iterator[None]:
         stopping.check_job_not_ended()  # before anything is written
         key, line = request.reservation, request.line
         pending.record_reserved(answer, place.results, key, line)

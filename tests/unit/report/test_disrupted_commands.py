@@ -197,7 +197,11 @@ def test_no_finished_column_vanishes_and_no_rival_is_forgotten(seed, text):
     for event in rng.sample(events, len(events)):
         entries = read_entries()
         event()
-        assert read_entries()[: len(entries)] == entries
+        kept = read_entries()
+        if text == PROBED_STUDY:  # a repeated command moves to its reserved place
+            assert all(entry in kept for entry in entries)
+        else:
+            assert kept[: len(entries)] == entries
         check_answer(history)
 
 

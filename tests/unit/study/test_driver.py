@@ -10,10 +10,12 @@ import dsgd_bench as db
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import StoppedError
 from dsgd_bench.report import read_report
-from dsgd_bench.study import simulation
-from dsgd_bench.study.driver import Driver
+from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study import driver, simulation
+from dsgd_bench.study.driver import Driver, begin_sweep
+from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.sweep.stages import FailedRunError
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import command_record, pending, trials
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_figures")]
 
@@ -58,6 +60,55 @@ def undisturbed(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         trained = watch_trainings(patch)
         return results, trained, simulate(results)
+
+
+def list_missing(results):
+    (study,) = read_report(results / "sweep").studies
+    return [x.text for x in study.selected.warnings if "incomplete" in x.text]
+
+
+def simulate_wider(results):
+    study = db.read_study("sweep", ("problem.hidden=[9]", *CHANGES[1:]))
+    db.simulate(study, results=results, progress=False)
+
+
+def test_an_answer_is_incomplete_while_a_later_command_has_none(
+    undisturbed, tmp_path, monkeypatch
+):
+    results = shutil.copytree(undisturbed[0], tmp_path / "results")
+    with monkeypatch.context() as patch:
+        watch_trainings(patch, lambda _: True)
+        with pytest.raises(FailedRunError):
+            simulate_wider(results)
+    (warning,) = list_missing(results)
+    assert "all trials on 2 ranks are missing" in warning
+    trained = watch_trainings(monkeypatch)
+    assert simulate(results) == undisturbed[2]
+    assert not trained
+    assert not list_missing(results)
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_a_command_that_ends_late_does_not_displace_a_later_one(
+    is_finished, undisturbed, tmp_path, monkeypatch
+):
+    results = shutil.copytree(undisturbed[0], tmp_path / "results")
+    later = db.read_study("sweep", (*CHANGES, "problem.batch=8"))
+    sweep = Driver.sweep
+
+    def start_later_command(self, experiment):
+        begin_sweep(later, results, Venue(Machine()))
+        if is_finished:
+            key = driver._identify_command(later)
+            pending.record(later, results, reservation=key)
+        return sweep(self, experiment)
+
+    monkeypatch.setattr(Driver, "sweep", start_later_command)
+    simulate(results)
+    latest = command_record.read(results / "sweep")[-1].list_trials()[0]
+    assert latest.problem.batch == (8 if is_finished else 16)
+    assert bool(pending.read_awaited_sizes(results / "sweep")) != is_finished
+    assert list_missing(results)
 
 
 def test_a_repeated_command_trains_nothing(undisturbed, monkeypatch):

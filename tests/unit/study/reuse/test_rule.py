@@ -19,6 +19,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import driver, plan
 from dsgd_bench.study.reuse import review, rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
+from dsgd_bench.sweep.stages import Batch, Purpose
 from dsgd_bench.trace import revision
 from dsgd_bench.trace.workload_record import WorkloadRecord
 from tests.support.runs import synthetic
@@ -115,7 +116,9 @@ def test_an_edit_moves_the_answer_before_a_plan_starts(name, monkeypatch, capsys
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(driver.plan, "has_one_batch", lambda _: False)
+    monkeypatch.setattr(
+        driver.plan, "sweep", lambda _: iter([Batch(Purpose.PILOT, [])])
+    )
     monkeypatch.setattr(driver, "run_sweep", interrupt)
     for text in original.replace("1", "3"), original:
         Path(name).write_text(text)
