@@ -28,6 +28,7 @@ HOOKS_PACKAGE = "torch.distributed.algorithms.ddp_comm_hooks"
 DIFFERENCES_FROM_DDP = (
     "# Remove your DDP wrapper, and with it .module and no_sync().",
     "# For a checkpoint, call optimizer.gather_state_dict() on all ranks.",
+    "# To resume, all ranks call optimizer.load_state_dict() in the block.",
 )
 
 CLIPPING = "# To clip gradients, pass max_grad_norm instead of clip_grad_norm_."
@@ -83,9 +84,16 @@ def format_hook(form: Form) -> list[str]:
         ]
         return [
             f"from {HOOKS_PACKAGE} import powerSGD_hook",
+            f"from {HOOKS_PACKAGE} import default_hooks",
             "def hook(state, bucket):",
+            "    if bucket.buffer().is_sparse:  # PowerSGD would not send it",
+            "        state.maybe_increase_iter(bucket)",
+            "        return default_hooks.allreduce_hook(None, bucket)",
             "    future = powerSGD_hook.powerSGD_hook(state, bucket)",
-            "    future.wait()  # Gloo can hang with two buckets in flight",
+            "    result = future.wait()  # Gloo can hang with two buckets in flight",
+            "    if not result.isfinite().all():  # or an overflow would persist",
+            "        state.error_dict.pop(bucket.index(), None)",
+            "        state.p_memory_dict.pop(bucket.index(), None)",
             "    return future",
             *wrap_call("state = powerSGD_hook.PowerSGDState", arguments),
             "model.register_comm_hook(state, hook)",
@@ -122,6 +130,7 @@ def format_ddp_changes(
     lines.append(format_loop(batch, accumulation, counts_tokens=counts_tokens))
     if has_peers and accumulation > 1:
         lines.append("# Run all but the last of them under DDP's no_sync().")
+        lines.append("# With static_graph=True, omit no_sync() in the first step.")
     return lines
 
 

@@ -274,6 +274,8 @@ class ProblemExtras:
         Whether gradients and losses can be computed; otherwise only sizes are known.
     needs_full_batches : bool
         Whether a workload fails on other batch sizes than the user's, such as odd ones.
+    has_sparse_gradients : bool
+        Whether the user's own script gets a gradient as a sparse tensor.
     sample_seed : int
         Seed of the evaluated subsample; see `registry.make_for`.
     workload_settings : WorkloadSettings
@@ -288,7 +290,7 @@ class ProblemExtras:
     evaluated_samples: int | None = None
     can_stack_seeds = False
     can_run = True
-    needs_full_batches = False
+    needs_full_batches = has_sparse_gradients = False
     sample_seed = 0
     workload_settings = WorkloadSettings()
 

@@ -124,9 +124,7 @@ def _with_ddp(experiment: Experiment) -> Experiment:
         has_race = is_largest or experiment.races_all_sizes
         raced += _with_plain_ddp(members) if has_race else members
         if experiment.races_all_sizes:
-            hooks += powersgd_hook.list_hooks(
-                members, lambda trial: problem_cache.outline_problem(trial).shapes
-            )
+            hooks += powersgd_hook.list_hooks(members, problem_cache.outline_problem)
     return replace(experiment, candidates=tuple(raced), hooks=tuple(hooks))
 
 

@@ -32,6 +32,7 @@ class ProblemOutline(ProblemExtras):
         self.can_run = problem.can_run
         self.needs_full_batches = problem.needs_full_batches
         self.updates_buffers = problem.updates_buffers
+        self.has_sparse_gradients = problem.has_sparse_gradients
         self.sums_loss = problem.sums_loss
 
 

@@ -2,8 +2,8 @@
 
 1. Runs of the target's steps find the rate with the lowest loss, in factors of 4 and
    then of 2.
-2. Three seeds train at that rate for 1.5 times as long. The rate is halved until all of
-   them learn.
+2. Three seeds train at that rate for 1.5 times as long. The rate is halved until the
+   loss falls on all of them, and clearly beyond their spread.
 3. The target is their median loss after the target's steps, or their worst one after
    1.3 times as many if that is higher, so that every seed reaches it in time.
 
@@ -41,8 +41,20 @@ as multiples of the target's steps."""
 MAX_DOUBLINGS = 4
 """Number of times that their length is doubled until they reach a written target."""
 
-MIN_FALL = 0.02
-"""Fraction of the initial loss by which training must lower it."""
+MIN_T_STATISTIC = 2.92
+"""The one-sided 95 % quantile of Student's t for three seeds, whose mean fall of the
+loss must exceed so many standard errors."""
+
+LARGE_FALL = 0.02
+"""A fall by this fraction of the loss on every seed needs no test. The seeds of a
+heavy-tailed problem can differ by more than their mean fall."""
+
+ROUNDING = 1e-6
+"""Fraction of a loss by which rounding in float32 can change it."""
+
+TARGET_DIGITS, TARGET_ERROR = 4, 0.05
+"""A target has so many significant digits, or more if rounding would move it by more
+than this fraction of the fall."""
 
 SAME_CURVE = 0.01
 """Curves are the same if they differ by less than this fraction of their fall."""
@@ -131,7 +143,7 @@ class _Pilot:
             if halvings:
                 self._set_rate(self.trial.optimizer.lr / 2)
             self._runs = yield from self._run_seeds(LENGTH)
-            if all(map(_has_learned, self._runs)) or not is_rate_open:
+            if _have_learned(self._runs) or not is_rate_open:
                 break
         self._check_learning()
         if self._has_written_target:
@@ -193,14 +205,18 @@ class _Pilot:
 
     def _check_learning(self) -> None:
         is_requested = self._has_written_target and self._has_written_rate
-        if is_requested or all(map(_has_learned, self._runs)):
+        if is_requested or _have_learned(self._runs):
             return
         remedy = "check the model's loss and its labels"
         if self._has_written_rate:
             remedy = "change optimizer.lr, or remove it"
-        run = next(run for run in self._runs if not _has_learned(run))
+        run = min(self._runs, key=_measure_fall)
+        finding = "does not fall"
+        if _measure_fall(run) > 0:
+            finding = "does not fall by more than it differs between seeds"
+            remedy = f"raise --target-steps, or {remedy}"
         raise ConfigError(
-            f"the loss does not fall: all-reduce goes from {run.curve[0][1]:.4g} to "
+            f"the loss {finding}: all-reduce goes from {run.curve[0][1]:.4g} to "
             f"{run.curve[-1][1]:.4g} at a learning rate of "
             f"{self.trial.optimizer.lr:.3g}: {remedy}{self._reference.task}"
         )
@@ -223,7 +239,10 @@ class _Pilot:
                 "the loss differs more between seeds than it falls in the target's "
                 "steps: raise --target-steps, or set measure.target"
             )
-        return float(f"{target:.4g}")
+        digits, tolerance = TARGET_DIGITS, TARGET_ERROR * (initial - target)
+        while abs(float(f"{target:.{digits}g}") - target) > tolerance:
+            digits += 1
+        return float(f"{target:.{digits}g}")
 
     def conclude(self, target: float) -> Calibration:
         """Return the calibration for a target, which is ignored if one is written."""
@@ -266,7 +285,7 @@ class _Pilot:
             )
         guess = self._reference.guess_loss
         losses = [run.curve[-1][1] for run in self._runs]
-        if losses and statistics.median(losses) > (1 - MIN_FALL) * guess:
+        if losses and statistics.median(losses) > (1 - LARGE_FALL) * guess:
             lines.append(
                 "warning: the loss does not fall clearly below that of ignoring the "
                 f"inputs ({guess:.3g}), so the times will say little: check the label"
@@ -335,15 +354,26 @@ def _find_crossing(run: Run, target: float) -> float:
     return crossing
 
 
-def _has_learned(run: Run) -> bool:
-    initial, final = run.curve[0][1], run.find_loss(math.inf)
-    return final < initial - MIN_FALL * abs(initial)
+def _measure_fall(run: Run) -> float:
+    """Return the fall of a run's loss; 0 if it rises, diverges or is only rounded."""
+    initial = run.curve[0][1]
+    fall = initial - run.find_loss(math.inf)
+    return fall if fall > ROUNDING * abs(initial) else 0.0
+
+
+def _have_learned(runs: Sequence[Run]) -> bool:
+    """Return whether the loss clearly falls in runs that differ only in their seed."""
+    if all(_measure_fall(run) > LARGE_FALL * abs(run.curve[0][1]) for run in runs):
+        return True
+    falls = [_measure_fall(run) for run in runs]
+    standard_error = statistics.stdev(falls) / math.sqrt(len(falls))
+    return min(falls) > 0 and statistics.mean(falls) > MIN_T_STATISTIC * standard_error
 
 
 def _are_same(runs: Sequence[Run]) -> bool:
     """Return whether runs have one curve; a GPU's kernels are not deterministic."""
     first = runs[0]
-    if not _has_learned(first):
+    if not _measure_fall(first):
         return False
     tolerance = SAME_CURVE * (first.curve[0][1] - first.curve[-1][1])
     # Measured runs are evaluated at different steps, but all end with the same one.

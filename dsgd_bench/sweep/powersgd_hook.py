@@ -9,7 +9,8 @@ from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE, POW
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.collective.low_rank_allreduce import Shape, sent_fraction
+from dsgd_bench.exchanges.collective.low_rank_allreduce import sent_fraction
+from dsgd_bench.problems.base import Problem, extras_of
 from dsgd_bench.spec import communication, own_batch
 from dsgd_bench.spec.trial import AlgorithmSpec, Trial
 from dsgd_bench.sweep.experiment import Experiment
@@ -18,8 +19,8 @@ from dsgd_bench.sweep.pilot import Calibration
 from dsgd_bench.sweep.probes import Probed, predict_forms
 from dsgd_bench.sweep.stages import Stage
 
-ShapeReader = Callable[[Trial], Sequence[Shape]]
-"""A function that returns the shapes of the parameters of a trial's model."""
+ProblemReader = Callable[[Trial], Problem]
+"""A function that returns a trial's problem, of which only attributes are read."""
 
 MIN_HOOK_RATIO = 4
 """PowerSGD can win once a transfer in 16 bits takes more than so many gradients."""
@@ -28,7 +29,7 @@ EARLIEST_START = 2
 """The hook compresses only after DDP has formed its buckets, in two plain steps."""
 
 
-def list_hooks(condition: Sequence[Trial], read_shapes: ShapeReader) -> list[Trial]:
+def list_hooks(condition: Sequence[Trial], read_problem: ProblemReader) -> list[Trial]:
     """Return the hook at each batch of all-reduce; none where it cannot compress.
 
     A study that names PowerSGD itself compares it with all-reduce, as a rival.
@@ -38,7 +39,7 @@ def list_hooks(condition: Sequence[Trial], read_shapes: ShapeReader) -> list[Tri
     hooks = {}
     for trial in condition:
         is_ddp = trial.algorithm.kind in (BASELINE, OVERLAPPED_BASELINE)
-        if is_ddp and _can_compress(hook := _with_hook(trial), read_shapes):
+        if is_ddp and _can_compress(hook := _with_hook(trial), read_problem):
             hooks[trial_id(hook)] = hook
     return list(hooks.values())
 
@@ -80,7 +81,7 @@ def _with_hook(trial: Trial) -> Trial:
     return structs.replace(trial, algorithm=spec, cell=cell)
 
 
-def _can_compress(hook: Trial, read_shapes: ShapeReader) -> bool:
+def _can_compress(hook: Trial, read_problem: ProblemReader) -> bool:
     is_padded = hook.compute.parameters or (hook.network and hook.network.wire_bytes)
     if is_padded or hook.ranks == 1:
         return False
@@ -88,7 +89,10 @@ def _can_compress(hook: Trial, read_shapes: ShapeReader) -> bool:
         check_trial(hook)
     except ConfigError:
         return False
-    shapes = read_shapes(hook)
+    problem = read_problem(hook)
+    if extras_of(problem).has_sparse_gradients:  # DDP sends only their nonzero rows
+        return False
+    shapes = problem.shapes
     if () in shapes:  # PyTorch's hook fails on a scalar parameter
         return False
     return sent_fraction(shapes, hook.algorithm.settings["r"], by_layer=True) < 1

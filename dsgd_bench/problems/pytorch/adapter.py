@@ -212,6 +212,7 @@ class TorchProblem(ProblemExtras):
         self._views = ParameterViews(trained)
         self._guard = ParameterGuard(self._module, self._views, module, task.key)
         self._backward = BackwardPass(self._views, self._guard, self._context)
+        self.has_sparse_gradients = any(map(_is_sparse_table, self._module.modules()))
         self.dimension = self._views.slices[-1].stop
         self.shapes = [tuple(parameter.shape) for parameter in trained]
         flat = torch.cat([p.detach().reshape(-1).cpu() for p in trained])
@@ -271,15 +272,6 @@ class TorchProblem(ProblemExtras):
     def updates_buffers(self) -> bool:
         """Whether training may change a buffer, such as its batches' statistics."""
         return not self.can_run or self._buffers.are_updated
-
-    @property
-    def has_sparse_gradients(self) -> bool:
-        """Whether PyTorch computes a gradient of the module as a sparse tensor."""
-        for layer in self._module.modules():
-            is_table = isinstance(layer, torch.nn.Embedding | torch.nn.EmbeddingBag)
-            if is_table and layer.sparse and layer.weight.requires_grad:
-                return True
-        return self._backward.has_sparse_gradients
 
     @property
     def sums_loss(self) -> bool:
@@ -701,6 +693,7 @@ class TorchProblem(ProblemExtras):
                 self._resume_training()
                 self._buffers.classify(self._probe_training)
                 self._guard.check_frozen()
+        self.has_sparse_gradients |= self._backward.has_sparse_gradients
         with self._context.on_stream(), self._buffers.preserved():
             if loss.isfinite():
                 self._reject_stale_views(originals)
@@ -922,6 +915,12 @@ def step_seed(seed: int, rank: int, step: int) -> int:
     """Return the seed of the random numbers in an MPI rank's step, of 64 bits."""
     # A hash, because PyTorch's CPU generator uses only the low 32 bits.
     return int.from_bytes(hashlib.sha256(b"%d %d %d" % (seed, rank, step)).digest()[:8])
+
+
+def _is_sparse_table(layer: torch.nn.Module) -> bool:
+    """Return whether a layer declares sparse gradients, which needs no probe."""
+    is_table = isinstance(layer, torch.nn.Embedding | torch.nn.EmbeddingBag)
+    return bool(is_table and layer.sparse and layer.weight.requires_grad)
 
 
 def _torch_dtype(dtype: np.dtype[Any]) -> torch.dtype:

@@ -1,11 +1,13 @@
 """The race's PowerSGD takes the steps of PyTorch's hook."""
 
 from math import prod
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from dsgd_bench.arrays.rng import generator
+from dsgd_bench.config.training_call import format_hook
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.sweep.powersgd_hook import EARLIEST_START
 from dsgd_bench.testing.harness import (
@@ -82,3 +84,46 @@ def test_three_ranks_take_the_steps_of_the_hook_on_their_mean_gradient(monkeypat
         optimizer.step()
         expected = model.flatten().detach().numpy()
         np.testing.assert_allclose(records[0].models[step + 1], expected, atol=1e-10)
+
+
+def wrap_with_printed_hook(model):
+    """Return the model under DDP with the printed hook, and the hook's state."""
+    settings = {"r": RANK, "start": EARLIEST_START}
+    lines = format_hook(SimpleNamespace(kind="powersgd", settings=settings))
+    names = {"model": torch.nn.parallel.DistributedDataParallel(model)}
+    exec("\n".join(lines), names)
+    return names["model"], names["state"]
+
+
+@pytest.mark.usefixtures("process_group")
+@pytest.mark.parametrize("position", [0, 20 * 24], ids=["matrix", "bias"])
+def test_the_printed_hook_forgets_an_overflow(position):
+    size = sum(map(prod, SHAPES))
+    wrapped, _ = wrap_with_printed_hook(Weights(np.zeros(size)))
+    are_finite = []
+    for step in range(6):
+        gradient = torch.tensor(generator(step, "gradient").standard_normal(size))
+        if step == 3:
+            gradient[position] = torch.inf
+        wrapped.zero_grad()
+        wrapped(gradient).backward()
+        are_finite.append(all(p.grad.isfinite().all() for p in wrapped.parameters()))
+    assert are_finite == [True, True, True, False, True, True]
+
+
+@pytest.mark.usefixtures("process_group")
+def test_the_printed_hook_all_reduces_a_sparse_gradient_in_every_step(monkeypatch):
+    all_reduce, are_sparse = torch.distributed.all_reduce, []
+
+    def record(tensor, **options):
+        are_sparse.append(tensor.is_sparse)
+        return all_reduce(tensor, **options)
+
+    table = torch.nn.EmbeddingBag(50, 16, sparse=True)
+    model = torch.nn.Sequential(table, torch.nn.Linear(16, 16))
+    wrapped, state = wrap_with_printed_hook(model)
+    monkeypatch.setattr(torch.distributed, "all_reduce", record)
+    for step in range(STEPS):
+        wrapped.zero_grad()
+        wrapped(torch.tensor([[step, 9]])).sum().backward()
+    assert sum(are_sparse) == state.iter == STEPS

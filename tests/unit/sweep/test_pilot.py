@@ -192,7 +192,12 @@ def test_rates_that_reach_one_floor_at_different_times_have_an_effect():
 @pytest.mark.parametrize(
     ("find_loss", "message"),
     [
-        (lambda _, x: 4 if x == 0 else 3.93, "does not fall: .* from 4 to 3.93"),
+        (lambda _, x: 4 if x == 0 else 4.01, "does not fall: .* from 4 to 4.01"),
+        (lambda _, x: 4 if x == 0 else 4 - 1e-6, "does not fall: .* from 4 to 4 "),
+        (
+            lambda trial, x: 4 if x == 0 else 4 - 0.001 * 7 ** (trial.seed % 3),
+            "does not fall by more than it differs between seeds",
+        ),
         (lambda _, x: 4 if x == 0 else 0.009, "zero after a few steps"),
         (lambda _, x: 4 if x < 1.4 * TRAINING else 3, "differs more between seeds"),
     ],
@@ -200,6 +205,25 @@ def test_rates_that_reach_one_floor_at_different_times_have_an_effect():
 def test_losses_without_a_meaningful_target_are_rejected(find_loss, message):
     with pytest.raises(ConfigError, match=message):
         calibrate(with_curve(find_loss))
+
+
+@pytest.mark.parametrize("floor", [-50, 0, 1.08, 1000])
+def test_a_fall_beyond_the_spread_of_the_seeds_gives_a_target_above_any_floor(floor):
+    def find_loss(trial, samples):
+        speed = 1 + 0.05 * (trial.seed % 3 - 1)
+        return floor + 0.0234 - 0.01 * speed * samples / TRAINING
+
+    calibration = calibrate(with_curve(find_loss), RATE)
+    target = calibration.reference.measure.target_loss
+    assert target - floor == pytest.approx(0.0134, abs=5e-4)
+    assert sorted(calibration.samples)[1] == pytest.approx(TRAINING, rel=0.05)
+
+
+def test_large_falls_count_however_much_they_differ():
+    def find_loss(trial, samples):
+        return 4 + 10 ** (trial.seed % 3) * max(0, 1 - samples / TRAINING)
+
+    assert calibrate(with_curve(find_loss), RATE).reference.measure.target_loss == 4
 
 
 def test_a_negative_loss_is_not_taken_for_zero():

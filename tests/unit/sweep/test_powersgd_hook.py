@@ -121,3 +121,10 @@ def test_it_is_absent_if_the_hook_would_fail_on_a_scalar(monkeypatch):
     monkeypatch.setattr(problem, "shapes", (*problem.shapes, ()))
     monkeypatch.setattr(problem_cache, "outline_problem", lambda _: problem)
     assert not read_sweep(base=WORKLOAD).hooks
+
+
+def test_it_is_absent_if_a_gradient_is_sparse(monkeypatch):
+    problem = problem_cache.outline_problem(read_sweep(base=WORKLOAD).hooks[0])
+    monkeypatch.setattr(problem, "has_sparse_gradients", True)
+    monkeypatch.setattr(problem_cache, "outline_problem", lambda _: problem)
+    assert not read_sweep(base=WORKLOAD).hooks
