@@ -2,7 +2,7 @@
 
 A requeued job, the elements of an array and a later command may each get other nodes.
 Jobs are compared by their measured gradient times and link rates, so equal nodes under
-other names are alike. The diagnosis of a benchmark compares the hosts within one job.
+other names are alike. The diagnosis compares the hosts within one job.
 """
 
 from collections import defaultdict
@@ -110,10 +110,10 @@ def _identify_job(run: RunMetrics) -> Hashable:
         # The trials of one command share the preflight of the first. Each run of a race
         # has its own, and is repeated if it is slow on the same hosts.
         names.append(str(run.progress.get("trial") or run.trial.id))
-    return rings.read_hosts(run), _select_mpi_settings(run), *names
+    return rings.read_hosts(run), select_mpi_settings(run), *names
 
 
-def _select_mpi_settings(run: RunMetrics) -> Hashable:
+def select_mpi_settings(run: RunMetrics) -> Hashable:
     """Return the swept variables, which may choose another network on purpose."""
     settings = run.trial.factors.items()
     return frozenset(item for item in settings if item[0].startswith(ENV_PREFIX))
@@ -133,7 +133,7 @@ class _Job:
         self.batches = set(map(_read_batch, self.timed))
         self.is_contended = any(map(evidence.is_contended, runs))
         self.shares_cores = evidence.computes_on_shared_cores(runs[0])
-        self.mpi_settings = _select_mpi_settings(runs[0])
+        self.mpi_settings = select_mpi_settings(runs[0])
 
     @cached_property
     def series(self) -> list[rings.Ring]:

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Fault, Finding
@@ -20,6 +20,11 @@ from dsgd_bench.report.warnings.checks import PROBE_FAILED, ReportWarning
 
 MAX_NAMED = 4
 """Number of links or racks that a sentence names; the rest are counted."""
+
+REMEDY = (
+    "The results include this. To compare without it, run on other hosts, in a new"
+    " --results folder."
+)
 
 TITLES = {
     Fault.SLOW_RANK: "Slow rank",
@@ -55,6 +60,14 @@ def describe_faults(diagnoses: Mapping[JobSize, Diagnosis]) -> list[ReportWarnin
                 " latency were not checked."
             )
             warnings.append(ReportWarning(PROBE_FAILED, text))
+    return warnings
+
+
+def warn_of_faults(diagnoses: Mapping[JobSize, Diagnosis]) -> list[ReportWarning]:
+    """Return `describe_faults` with a remedy, for a study that predicts none."""
+    warnings = describe_faults(diagnoses)
+    if warnings:
+        warnings[-1] = replace(warnings[-1], text=f"{warnings[-1].text} {REMEDY}")
     return warnings
 
 

@@ -10,7 +10,7 @@ from dsgd_bench.analysis.diagnosis.simulated_links import (
     diagnose_simulated_links,
 )
 from dsgd_bench.analysis.diagnosis.slow_links import diagnose_links
-from dsgd_bench.analysis.diagnosis.slow_ranks import diagnose_ranks
+from dsgd_bench.analysis.diagnosis.slow_ranks import SLOW_RANK_FACTOR, diagnose_ranks
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 
@@ -24,11 +24,14 @@ def group_by_size(runs: Sequence[RunMetrics]) -> dict[JobSize, list[RunMetrics]]
     return dict(sorted(by_size.items()))
 
 
-def diagnose(runs: Sequence[RunMetrics]) -> Diagnosis:
+def diagnose(
+    runs: Sequence[RunMetrics], rank_factor: float = SLOW_RANK_FACTOR
+) -> Diagnosis:
     """Return the diagnosis of the runs of one job size, which may be in any order.
 
     Jobs on different hosts are diagnosed separately. The result has the findings of all
     of them, and the speeds of the one with the most trials, or else of the latest.
+    A rank is slow if it takes more than `rank_factor` times as long as a healthy one.
     """
     finished = [run for run in runs if run.times.per_epoch]
     jobs = defaultdict(list)
@@ -37,7 +40,7 @@ def diagnose(runs: Sequence[RunMetrics]) -> Diagnosis:
     if not jobs:
         return Diagnosis()
     by_size = sorted(jobs, key=lambda hosts: len(jobs[hosts]))[::-1]
-    main, *others = (_diagnose_job(jobs[hosts], hosts) for hosts in by_size)
+    main, *others = (_diagnose_job(jobs[x], x, rank_factor) for x in by_size)
     if not others:
         return main
 
@@ -54,8 +57,10 @@ def diagnose(runs: Sequence[RunMetrics]) -> Diagnosis:
     return replace(main, findings=tuple(merged.values()))
 
 
-def _diagnose_job(runs: Sequence[RunMetrics], hosts: tuple[str, ...]) -> Diagnosis:
-    ranks = diagnose_ranks(runs, hosts)
+def _diagnose_job(
+    runs: Sequence[RunMetrics], hosts: tuple[str, ...], rank_factor: float
+) -> Diagnosis:
+    ranks = diagnose_ranks(runs, hosts, rank_factor)
     if runs[0].fabric == "virtual":
         links = diagnose_simulated_links(runs, hosts)
     else:

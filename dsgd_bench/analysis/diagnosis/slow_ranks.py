@@ -51,7 +51,9 @@ class _Suspect(NamedTuple):
     is_steady: bool
 
 
-def diagnose_ranks(runs: Sequence[RunMetrics], hosts: tuple[str, ...]) -> Diagnosis:
+def diagnose_ranks(
+    runs: Sequence[RunMetrics], hosts: tuple[str, ...], min_factor: float
+) -> Diagnosis:
     """Return the slow ranks and the paces, given one job's runs in their order."""
     observed = _select_runs(runs)
     if not observed:
@@ -61,7 +63,7 @@ def diagnose_ranks(runs: Sequence[RunMetrics], hosts: tuple[str, ...]) -> Diagno
     errors = np.array([trial.errors for trial in trials])
     healthy_seconds = float(np.median([trial.healthy for trial in trials]))
     shares_cores = evidence.computes_on_shared_cores(observed[0])
-    limit = SHARED_CORE_FACTOR if shares_cores else SLOW_RANK_FACTOR
+    limit = SHARED_CORE_FACTOR if shares_cores else min_factor
 
     suspects = {}
     for rank in np.flatnonzero((ratios > limit).any(axis=0)).tolist():
