@@ -10,7 +10,8 @@ from typing import Any, Literal
 from msgspec import structs
 
 from dsgd_bench.config import from_dict, networks
-from dsgd_bench.config.cluster import Cluster, with_inter_node_link
+from dsgd_bench.config.cluster import Cluster, describe_cluster, with_inter_node_link
+from dsgd_bench.config.machine import read_machine_file
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec import model_size
@@ -54,7 +55,8 @@ class Conditions:
     ranks : int
         Number of ranks; not needed with `nodes`.
     profile : str or path-like
-        Name of a network preset, or path of a machine profile.
+        Name of a network preset, or path of a machine profile. Defaults to that of
+        `machine`, or else to ``"ethernet-10"``.
     bytes : int, optional
         Model size in bytes. Defaults to the size of the model of `study` or `workload`,
         or else to 100 MB.
@@ -118,6 +120,9 @@ class Conditions:
     congestion, congestion_share : float
         Fraction of the time in which other jobs use a node's link, and the fraction of
         its bandwidth that they then take.
+    machine : str or path-like, optional
+        A machine file, or the name of a shipped one, which gives the defaults of
+        `profile`, `gpus_per_node` and `bandwidth`.
 
     Raises
     ------
@@ -126,7 +131,7 @@ class Conditions:
     """
 
     ranks: RankCount = 0
-    profile: str = DEFAULT_PRESET
+    profile: str = ""
     bytes: LargePositiveInt | None = None
     gradient_time: PositiveSeconds | None = None
     slow: SlowdownFactor = 1.0
@@ -155,8 +160,11 @@ class Conditions:
     gpu_memory: LargePositiveInt | None = None
     congestion: Fraction = 0.0
     congestion_share: FractionBelowOne = 0.9
+    machine: InitVar[str | PathLike[str] | None] = None
 
-    def __post_init__(self, target: float | None, tune_on: str) -> None:
+    def __post_init__(
+        self, target: float | None, tune_on: str, machine: str | PathLike[str] | None
+    ) -> None:
         for name, value in _parsed_values(self).items():
             object.__setattr__(self, name, value)
         for field in fields(self):
@@ -167,7 +175,8 @@ class Conditions:
             plain = fspath(value) if isinstance(value, PathLike) else value
             read = read_value(from_dict.to_builtins(plain), kind, name)
             object.__setattr__(self, name, read)
-        for derive in (_machine_values, _model_values):
+        read_file = partial(_cluster_values, machine=machine)
+        for derive in (read_file, _machine_values, _model_values):
             for name, value in derive(self).items():
                 object.__setattr__(self, name, value)
         _check_tokens(self)
@@ -190,6 +199,7 @@ class Conditions:
 
     def __repr__(self) -> str:
         defaults = {field.name: field.default for field in fields(self)}
+        defaults["profile"] = DEFAULT_PRESET
         if not self.has_own_problem:
             defaults["gradient_time"] = DEFAULT_GRADIENT_SECONDS
         values = ((name, getattr(self, name)) for name in defaults)
@@ -397,6 +407,26 @@ def _with_bonded_nics(
     link = structs.replace(link, bandwidth=link.bandwidth * network.rails / rails)
     bonded = with_inter_node_link(network, link)
     return structs.replace(bonded, rails=rails, allreduce=network.allreduce)
+
+
+def _cluster_values(
+    given: Conditions, machine: str | PathLike[str] | None
+) -> dict[str, Any]:
+    """Return the profile, and the values that a machine file adds to the conditions."""
+    if machine is None:
+        return {"profile": given.profile or DEFAULT_PRESET}
+    path = fspath(machine) if isinstance(machine, PathLike) else machine
+    file = read_machine_file(read_value(path, str, "machine"))
+    cluster = describe_cluster(
+        file, given.profile, given.gpus_per_node, given.bandwidth
+    )
+    gpus = cluster.ranks_per_node
+    if gpus and not (given.gpus_per_node or given.nodes):
+        gpus = min(gpus, given.ranks)  # a small job uses a part of one node
+    per_node = max(cluster.node_sizes, default=1)
+    is_one_node = given.nodes == 1 if given.nodes else given.ranks <= per_node
+    bandwidth = given.bandwidth if is_one_node else cluster.bandwidth
+    return {"profile": cluster.name, "gpus_per_node": gpus, "bandwidth": bandwidth}
 
 
 def _machine_values(given: Conditions) -> dict[str, Any]:

@@ -81,7 +81,7 @@ def test_a_prediction_has_the_released_members_and_writes_its_files():
 
 
 def test_a_map_writes_its_cells():
-    command = shlex.split("recommend -j 1 --ranks 2 --map bandwidth=1G:10G,slow=1:2")
+    command = shlex.split("recommend --ranks 2 --map bandwidth=1G:10G,slow=1:2")
     assert dispatch.main(command) == 0
     assert len(csv_rows("results/recommend-bandwidth-slow/figures/winners.csv")) == 4
 

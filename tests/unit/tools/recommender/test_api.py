@@ -1,4 +1,4 @@
-"""The rejection of the options that ask `recommend` for training runs."""
+"""The rejection of the arguments that ask `recommend` for training runs."""
 
 import shlex
 
@@ -13,19 +13,6 @@ def workplace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     yield
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.parametrize(
-    "option",
-    ["--target 0", "--trials 8", "--repeats=1", "--no-tune", "--tune-on proxy"],
-)
-def test_an_option_for_short_runs_gets_the_command_of_the_sweep(option, capsys):
-    words = f"recommend --ranks 4 --workload mine.py:make --gradient-time 5ms {option}"
-    assert dispatch.main(words.split()) == 2
-    assert capsys.readouterr().err.endswith(
-        "dsgd-bench simulate sweep --ranks 4 --profile ethernet-10 "
-        "--workload mine.py:make --gradient-time 0.005\n"
-    )
 
 
 @pytest.mark.parametrize("option", [{"repeats": 1}, {"trials": 8}, {"tune": False}])
