@@ -6,9 +6,6 @@ from dataclasses import replace
 
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Finding
 from dsgd_bench.analysis.diagnosis.rings import read_hosts
-from dsgd_bench.analysis.diagnosis.simulated_links import (
-    diagnose_simulated_links,
-)
 from dsgd_bench.analysis.diagnosis.slow_links import diagnose_links
 from dsgd_bench.analysis.diagnosis.slow_ranks import SLOW_RANK_FACTOR, diagnose_ranks
 from dsgd_bench.analysis.job_size import JobSize
@@ -62,7 +59,10 @@ def _diagnose_job(
 ) -> Diagnosis:
     ranks = diagnose_ranks(runs, hosts, rank_factor)
     if runs[0].fabric == "virtual":
-        links = diagnose_simulated_links(runs, hosts)
+        # It loads the simulator's topologies, which only a benchmark's report needs.
+        from dsgd_bench.analysis.diagnosis import simulated_links
+
+        links = simulated_links.diagnose_simulated_links(runs, hosts)
     else:
         links = diagnose_links(runs, hosts)
     return replace(
