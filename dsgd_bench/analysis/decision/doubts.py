@@ -1,6 +1,7 @@
 """The reasons why a condition has no winner, or one that cannot be relied on."""
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from enum import Enum, auto
 from math import inf
 from statistics import median
@@ -9,10 +10,12 @@ from typing import NamedTuple
 from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
+from dsgd_bench.analysis.decision.result import Outcome, Result
 from dsgd_bench.analysis.decision.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.display_names import name_kind, name_label
 from dsgd_bench.analysis.legacy_runs import has_legacy
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED, Disturbance
+from dsgd_bench.analysis.metrics.handicaps import describe_handicap
 from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TrialInfo,
@@ -160,6 +163,33 @@ def _undisturbed_seconds(run: RunMetrics) -> float:
     if seconds is None or run.status == "diverged":
         return inf
     return seconds * undisturbed_fraction(run)
+
+
+def apply_handicap(result: Result, configs: Sequence[ConfigSummary]) -> Result:
+    """Return an undecided result if the set-up has slowed a row of the losing side.
+
+    Any such row counts, because it might have been its side's fastest.
+    """
+    preferred = result.preferred
+    if preferred is None or result.baseline is None:
+        return result
+    contenders = list_contenders(configs)
+    losers: dict[str, list[RunMetrics]] = {}
+    for config in contenders:
+        name, is_all_reduce = config.name, config.trial.is_all_reduce
+        if result.is_over_all_reduce:
+            is_loser = is_all_reduce != preferred.trial.is_all_reduce
+            name = name_kind(BASELINE if is_all_reduce else config.trial.algorithm)
+        else:
+            is_loser = name != preferred.name
+        if is_loser:
+            losers.setdefault(name, []).extend(config.group.runs)
+
+    runs = [run for config in contenders for run in config.group.runs]
+    if not (handicap := describe_handicap(runs, losers)):
+        return result
+    leader = result.put_faster_first().rival
+    return replace(result, outcome=Outcome.AHEAD, leader=leader, handicap=handicap)
 
 
 def find_unresolved(

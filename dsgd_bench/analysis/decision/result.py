@@ -1,7 +1,7 @@
 """The one result of a condition, and the one rule that decides it.
 
-A side wins if and only if the interval of the speedup excludes 1. Every part of a
-report reads the `Result`, whether its times are measured, raced or simulated.
+In a fair comparison, a side wins if and only if the interval of the speedup excludes 1.
+Every part of a report reads the `Result`, whether it is measured, raced or simulated.
 """
 
 from dataclasses import dataclass, replace
@@ -20,7 +20,7 @@ class Outcome(StrEnum):
     """The order of the best rival and the baseline.
 
     An interval that includes 1 is `TOO_CLOSE` if it ends below `MINOR_GAIN`. With a
-    wider one or none, a side is only `AHEAD`.
+    wider one or none, or if the loser had a handicap, a side is only `AHEAD`.
     """
 
     WIN = "win"
@@ -109,11 +109,14 @@ class Result:
         Number of repeats that `Remedy.REPEATS` needs.
     close_rivals : tuple of ConfigSummary
         The other rivals that take at most 10 % longer than `rival`, fastest first.
-    untold_speedup : float or None
-        If `baseline` was told which ranks are slow, the rival's speedup over the best
-        all-reduce that was not. None if there is no such time.
+    untold : Result or None
+        If `baseline` was told which ranks are slow, the comparison of `rival` with the
+        best all-reduce that was not. None if there is no such time.
     plain : PlainGain or None
         The gain over plain DDP, if a race has timed it.
+    handicap : str
+        The fault of the set-up that slowed the losing side, as a clause. It leaves the
+        result undecided, whatever the interval.
     """
 
     outcome: Outcome = Outcome.NO_WINNER
@@ -130,8 +133,9 @@ class Result:
     remedy: Remedy | None = None
     repeats: int = 0
     close_rivals: tuple[ConfigSummary, ...] = ()
-    untold_speedup: float | None = None
+    untold: "Result | None" = None
     plain: PlainGain | None = None
+    handicap: str = ""
 
     @property
     def winner(self) -> ConfigSummary | None:
@@ -139,19 +143,41 @@ class Result:
         return self.leader if self.outcome is Outcome.WIN else None
 
     @property
-    def advised(self) -> ConfigSummary | None:
-        """The row to use: the `leader`, or all-reduce if no rival can gain much."""
+    def preferred(self) -> ConfigSummary | None:
+        """The `leader`, or all-reduce if no rival can gain much."""
         if self.outcome is not Outcome.TOO_CLOSE:
             return self.leader
         return self.baseline if self.is_over_all_reduce else self.rival
+
+    @property
+    def advised(self) -> ConfigSummary | None:
+        """The row to use: the `preferred` one, unless it is not worth a change."""
+        if self.plain and self.keeps_plain_ddp:
+            return self.plain.plain
+        if self.handicap and self.rival_leads:
+            return self.baseline
+        return self.preferred
+
+    @property
+    def advises_all_reduce(self) -> bool:
+        """Whether all-reduce is advised instead of a rival."""
+        advised = self.advised if self.is_over_all_reduce else None
+        return advised is not None and advised.trial.is_all_reduce
 
     @property
     def keeps_plain_ddp(self) -> bool:
         """Whether a race has found nothing that is clearly faster than plain DDP."""
         if self.plain is None:
             return False
+        if self.handicap and self.rival_leads:
+            return True
         is_undecided = self.baseline is self.plain.plain and not self.winner
         return is_undecided or round(self.plain.speedup, 1) <= 1
+
+    @property
+    def untold_speedup(self) -> float | None:
+        """The rival's speedup in `untold`."""
+        return self.untold.speedup if self.untold else None
 
     @property
     def is_bound(self) -> bool:
@@ -212,6 +238,7 @@ class Result:
             "remedy": self.remedy,
             "repeats": self.repeats,
             "close_rivals": [config.algorithm for config in self.close_rivals],
+            "handicap": self.handicap or None,
             "is_provisional": False,  # only 0.13.0 had such results
         }
 

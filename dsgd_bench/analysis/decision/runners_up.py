@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from math import inf
 
-from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.decision.result import Basis, Result
+from dsgd_bench.analysis.comparison import ConfigSummary, count_rivals
+from dsgd_bench.analysis.decision.result import Basis, Result, compare_runs
 from dsgd_bench.analysis.winners import list_contenders, median_of_pair
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.tuning import TOLERANCE
@@ -36,19 +36,20 @@ def is_told(config: ConfigSummary | None) -> bool:
     return bool(config and config.trial.settings.get(DROP_STRAGGLERS))
 
 
-def measure_untold_speedup(
-    result: Result, configs: Sequence[ConfigSummary]
-) -> float | None:
-    """Return `Result.untold_speedup`."""
-    if not (result.rival and result.is_over_all_reduce and is_told(result.baseline)):
+def compare_untold(result: Result, configs: Sequence[ConfigSummary]) -> Result | None:
+    """Return `Result.untold`, as the rows' own runs give it."""
+    rival = result.rival
+    if not (rival and result.is_over_all_reduce and is_told(result.baseline)):
         return None
-    speedups = []
+    basis = Basis.RACE if result.basis is Basis.RACE else Basis.RUNS
+    compared = []
     for config in list_contenders(configs):
-        if config.trial.is_all_reduce and not is_told(config):
-            speedup = _compare_times(config, result.rival, result)
-            if speedup is not None:
-                speedups.append(speedup)
-    return min(speedups, default=None)
+        is_untold = config.trial.is_all_reduce and not is_told(config)
+        if is_untold and max(median_of_pair(config, rival)) < inf:
+            untold = compare_runs(rival, config, basis, rivals=count_rivals(configs))
+            if untold:
+                compared.append(untold)
+    return min(compared, key=lambda untold: untold.speedup or inf, default=None)
 
 
 def _compare_times(

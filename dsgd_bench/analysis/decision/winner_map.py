@@ -41,7 +41,10 @@ class WinnerCell:
     @property
     def is_decided(self) -> bool:
         """Whether the advised algorithm wins."""
-        return self.result is None or self.result.winner is not None
+        if self.result is None:
+            return True
+        winner = self.result.winner
+        return winner is not None and winner is self.result.advised
 
     @property
     def is_reference(self) -> bool:

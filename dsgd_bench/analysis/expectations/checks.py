@@ -14,6 +14,7 @@ from dsgd_bench.analysis.expectations.findings import (
     HOLDS,
     TIMES,
     TOLERANCE,
+    UNEXPECTED,
     Expectation,
     ExpectationFinding,
     ExpectationResult,
@@ -95,6 +96,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         "models per gradient",
         traffic.check_worker_traffic,
+        is_invariant=True,
     ),
     Expectation(
         "servers",
@@ -103,6 +105,7 @@ EXPECTATIONS = (
         UPDATE_RULE_SOURCE,
         "models per gradient",
         traffic.check_server_traffic,
+        is_invariant=True,
     ),
     Expectation(
         "nobody-waits",
@@ -140,6 +143,7 @@ EXPECTATIONS = (
         "arXiv:1811.10792, 2005.06728",
         "staleness",
         staleness.check_staleness_bound,
+        is_invariant=True,
     ),
     Expectation(
         "typical-staleness",
@@ -188,6 +192,7 @@ EXPECTATIONS = (
         "arXiv:2309.03754",
         "consensus distance",
         staleness.check_equal_replicas,
+        is_invariant=True,
     ),
     Expectation(
         "weights",
@@ -196,6 +201,7 @@ EXPECTATIONS = (
         "arXiv:1811.10792",
         "minimum weight",
         staleness.check_push_sum_weights,
+        is_invariant=True,
     ),
     Expectation(
         "jitter",
@@ -260,6 +266,8 @@ def _findings(
             and (reason := _why_vacuous(expectation, summary))
         ):
             yield not_checked(summary, reason)
+        elif finding.verdict == FAILS and not expectation.is_invariant:
+            yield replace(finding, verdict=UNEXPECTED)
         else:
             yield finding
 

@@ -12,7 +12,9 @@ from dsgd_bench.analysis.stats.medians import Estimate, median
 HOLDS, FAILS = "holds", "does not hold"
 INCONCLUSIVE = "inconclusive (too few runs)"
 NOT_CHECKED = "not tested"
-"""The four verdicts of a finding, as they are displayed."""
+UNEXPECTED = "unexpected"
+"""The verdicts of a finding, as they are displayed. `UNEXPECTED` replaces `FAILS`
+unless the statement is an invariant."""
 NOT_MEASURED = "no run recorded this metric"
 TIMES = "\N{MULTIPLICATION SIGN}"
 TOLERANCE = 0.25
@@ -33,7 +35,7 @@ class ExpectationFinding:
     low, high : float or None
         Expected range, including the tolerance; None for an unbounded side.
     verdict : str
-        `HOLDS`, `FAILS`, `INCONCLUSIVE` or `NOT_CHECKED`.
+        `HOLDS`, `FAILS`, `UNEXPECTED`, `INCONCLUSIVE` or `NOT_CHECKED`.
     why : str
         Explanation of the verdict; empty if the numbers need none.
     """
@@ -67,6 +69,9 @@ class Expectation:
         Whether the statement holds only for averages over many steps.
     ends_at_target : bool
         Whether the statement is only about the steps before the target.
+    is_invariant : bool
+        Whether a correct implementation satisfies it on any machine and problem. Only
+        then is a deviation a failure; otherwise it is a result of the study.
     """
 
     name: str
@@ -77,6 +82,7 @@ class Expectation:
     uses_baseline: bool = False
     needs_steady_state: bool = False
     ends_at_target: bool = False
+    is_invariant: bool = False
 
 
 @dataclass(frozen=True)
@@ -96,7 +102,7 @@ class ExpectationResult:
         verdicts = {finding.verdict for finding in self.findings}
         return next(
             verdict
-            for verdict in (FAILS, INCONCLUSIVE, HOLDS, NOT_CHECKED)
+            for verdict in (FAILS, UNEXPECTED, INCONCLUSIVE, HOLDS, NOT_CHECKED)
             if verdict in verdicts
         )
 

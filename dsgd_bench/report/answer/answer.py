@@ -101,7 +101,11 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
     code, further_code = training.list_notes(shown)
     opening = scaling.find_opening(columns)
     brief = [*_list_notes(columns, shown, opening), *code]
-    caveats = [*_list_doubts(columns, shown), setup.describe_host_arithmetic(shown)]
+    caveats = [
+        verdict.describe_short_runs([column.verdict for column in columns]),
+        *_list_doubts(columns, shown),
+        setup.describe_host_arithmetic(shown),
+    ]
     return Overview(
         lead=finding.describe_finding(shown),
         answer_tables=(
@@ -134,7 +138,8 @@ def _split_result(place: str, column: Column) -> ResultText:
         subject = names.name_side(result.leader, result)
         if result.winner and result.basis in result_lines.AVERAGED:  # it comes first
             subject = names.name_subject(result.leader, result)
-        settings = training.describe_settings(result.leader)
+    if result.advised:
+        settings = training.describe_settings(result.advised)
     return ResultText(
         place,
         subject,
@@ -182,9 +187,9 @@ def _list_details(columns: Sequence[Column]) -> list[Note]:
 
 
 def _find_trial(column: Column) -> str:
-    """Return the id of a trial of the row that a result names first."""
+    """Return the id of a trial of the row that a result advises, or names first."""
     result = column.verdict.result
-    return (result.leader or result.rival or column.verdict.configs[0]).trial.id
+    return (result.advised or result.rival or column.verdict.configs[0]).trial.id
 
 
 def _list_doubts(columns: Sequence[Column], shown: Sequence[Column]) -> list[str]:

@@ -14,7 +14,7 @@ from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
 from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
-from dsgd_bench.report.warnings.checks import FAILURE_KINDS, OMITTED_KINDS
+from dsgd_bench.report.warnings.checks import CAVEAT, FAILURE_KINDS
 
 LABEL_COLUMNS = 9
 
@@ -79,16 +79,15 @@ def _format_results(results: ReportTable, width: int) -> list[str]:
 
 def format_warnings(study: StudyReport, width: int) -> list[str]:
     """Return the failures, the caveats, and the first sentence of other warnings."""
-    texts = [x.text for x in study.warnings if x.kind in FAILURE_KINDS]
+    warnings = study.answer_warnings
+    texts = [x.text for x in warnings if x.kind in FAILURE_KINDS]
     if any(trial.failed for trial in study.verified):
         summary = verification.format_summary(study.verified)
         texts.append(f"{verification.TITLE}: {summary}; see --verbose.")
-    texts += study.overview.caveats
-    texts += (
-        first_sentence(warning.text)
-        for warning in study.warnings
-        if warning.kind not in (*FAILURE_KINDS, *OMITTED_KINDS)
-    )
+    texts += [x.text for x in warnings if x.kind == CAVEAT]
+    for warning in warnings:
+        if warning.kind not in (*FAILURE_KINDS, CAVEAT):
+            texts.append(first_sentence(warning.text))
     return [wrap_paragraph(text, min(width, MAX_COLUMNS), "! ") for text in texts]
 
 

@@ -6,15 +6,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.comparison import ConfigSummary
-from dsgd_bench.analysis.expectations.findings import FAILS
 from dsgd_bench.io.escape import printable
-from dsgd_bench.report.answer import answer_text, verdict
+from dsgd_bench.report.answer import answer_text
 from dsgd_bench.report.answer.overview import Note, Overview
 from dsgd_bench.report.answer.table import MAX_COLUMNS
 from dsgd_bench.report.conditions import count_config_nodes, format_nodes
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
-    expectations,
     goodput,
     renderers,
     results,
@@ -24,7 +22,7 @@ from dsgd_bench.report.tables import (
 from dsgd_bench.report.tables.numbers import format_percent
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
-from dsgd_bench.report.warnings.checks import FAILURE_KINDS, OMITTED_KINDS
+from dsgd_bench.report.warnings.checks import CAVEAT, FAILURE_KINDS
 
 MAX_WARNINGS_PER_KIND = 2
 """Number of warnings of one kind that are printed; the rest are counted."""
@@ -85,8 +83,8 @@ def _format_times_to_target(
     parts = answer_text.format_answer(replace(overview, notes=notes), width)
     if section := goodput.build_section(study.verdicts):
         parts += ["", *_format_section(section, width)]
-    caveats = study.control_warning, verdict.describe_short_runs(study.verdicts)
-    parts += [wrap_paragraph(text, width, "! ") for text in caveats if text]
+    if study.control_warning:
+        parts.append(wrap_paragraph(study.control_warning, width, "! "))
     parts += _format_caveats(study, overview, width)
     return parts if parts[-1] else parts[:-1]
 
@@ -108,11 +106,6 @@ def _format_caveats(study: StudyReport, overview: Overview, width: int) -> list[
     if any_failed:
         totals, *failures, _ = verification.render_text(study.verified, width)
         caveats += [wrap_paragraph(totals, width, "! "), *failures]
-    if unmet := sum(len(answer.with_verdict(FAILS)) for answer in study.answers):
-        checks = "1 check fails" if unmet == 1 else f"{unmet} checks fail"
-        text = f"{expectations.TITLE}: {checks}; see --verbose."
-        caveats.append(wrap_paragraph(text, width, "! "))
-    caveats += [wrap_paragraph(text, width, "! ") for text in overview.caveats]
     if not (any_failed or overview.trains_to_target):
         summary = verification.render_text(study.verified, width)[:1]
         caveats += [wrap_paragraph(text, width) for text in summary]
@@ -239,17 +232,14 @@ def _waiting_cell(config: ConfigSummary) -> str:
 def _format_warnings(
     study: StudyReport, overview: Overview, width: int
 ) -> Iterator[str]:
-    """Yield the warnings that affect the table; failed trials are always listed."""
+    """Yield the answer's warnings; many of one kind are counted, except failures."""
     printed: Counter[str] = Counter()
     hidden = 0
-    limits = dict.fromkeys(FAILURE_KINDS, len(study.warnings))
-    omitted = set(OMITTED_KINDS)
-    if overview.trains_to_target:  # its table and notes already name these cells
+    warnings = study.answer_warnings
+    limits = dict.fromkeys((*FAILURE_KINDS, CAVEAT), len(warnings))
+    if overview.trains_to_target:  # its table already names these cells
         limits["diverged"] = 1
-        omitted |= {"unreached", "partly-tuned"}
-    for warning in study.warnings:
-        if warning.kind in omitted:
-            continue
+    for warning in warnings:
         printed[warning.kind] += 1
         if printed[warning.kind] <= limits.get(warning.kind, MAX_WARNINGS_PER_KIND):
             is_routine = overview.trains_to_target and warning.kind == "oversubscribed"

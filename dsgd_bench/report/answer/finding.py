@@ -14,40 +14,67 @@ MAX_PLACES = 2
 
 def describe_finding(columns: Sequence[Column]) -> str:
     """Return any gain over plain DDP, the wins of rivals, and the other leads."""
-    rival_wins, other_wins, ahead, close = [], [], [], []
-    for column in columns:
+    parts = [
+        *race_lines.describe_best_choice(columns),
+        *(_describe_results(columns) or [_describe_no_lead(columns)]),
+        race_lines.describe_crashed(columns),
+    ]
+    return " ".join(filter(None, parts))
+
+
+def _describe_results(columns: Sequence[Column]) -> list[str]:
+    rival_wins, other_wins, ahead, kept = [], [], [], []
+    for column in (column for column in columns if not column.verdict.is_unraced):
         result = column.verdict.result
         if result.rival_wins:
             rival_wins.append(column)
         elif result.winner:
             other_wins.append(column)
-        elif result.outcome is Outcome.AHEAD and not column.verdict.is_unraced:
+        elif result.outcome is Outcome.AHEAD:
             ahead.append(column)
-        elif result.outcome is Outcome.TOO_CLOSE and result.is_over_all_reduce:
-            close.append(column)
+        if result.advises_all_reduce and not result.rival_wins:
+            kept.append(column)
 
     sentences = _describe_rival_wins(rival_wins, columns)
     limit = 1 if sentences else MAX_PLACES  # both sentences fit into two lines
+    # One sentence has all conditions that advise all-reduce, whatever their reasons.
+    outcomes = {column.verdict.result.outcome for column in kept}
+    if len(outcomes) > 1 or (rival_wins and outcomes - {Outcome.WIN}):
+        sentences.append(_describe_kept(kept, columns, limit))
+        other_wins = [column for column in other_wins if column not in kept]
+    elif outcomes == {Outcome.TOO_CLOSE}:
+        sentences.append(_describe_close(kept, columns))
     sentences += _describe_other_wins(other_wins, columns, limit)
-    has_wins = bool(sentences)
-    if close and not has_wins:
-        sentences.append(_describe_close(close, columns))
-    if has_wins:  # beside a win, an untested lead of all-reduce is no news
+
+    if len(outcomes) > 1 or rival_wins:  # that sentence has the leads of all-reduce
         ahead = [column for column in ahead if column.verdict.result.rival_leads]
+    return sentences + _describe_undecided(ahead, columns)
+
+
+def _describe_undecided(
+    ahead: Sequence[Column], columns: Sequence[Column]
+) -> list[str]:
     leads = [
         f"{subject} leads{_describe_lead(own)}{_locate(own, columns)}"
         for subject, own in _group_by_leader(ahead).items()
     ]
+    if not leads:
+        return []
+    handicap, *others = {column.verdict.result.handicap for column in ahead}
+    reason = f", because {handicap}" if handicap and not others else ""
     if len(leads) == 1:
-        sentences.append(f"{leads[0]}, but that is undecided.")
-    elif leads:
-        sentences.append(f"{'. '.join(leads)}. These leads are undecided.")
-    parts = [
-        *race_lines.describe_best_choice(columns),
-        *(sentences or [_describe_no_lead(columns)]),
-        race_lines.describe_crashed(columns),
-    ]
-    return " ".join(filter(None, parts))
+        return [f"{leads[0]}, but that is undecided{reason}."]
+    return [f"{'. '.join(leads)}. These leads are undecided{reason}."]
+
+
+def _describe_kept(
+    kept: Sequence[Column], columns: Sequence[Column], limit: int
+) -> str:
+    """Return the conditions in which all-reduce is advised."""
+    place = _locate(kept, columns, limit)
+    if _are_raced(kept):  # the first sentence chooses between it and plain DDP
+        return f"No rival beats {_name_best(kept)}{place}."
+    return f"Use {_name_baseline(kept)}{place}."
 
 
 def _describe_close(close: Sequence[Column], columns: Sequence[Column]) -> str:

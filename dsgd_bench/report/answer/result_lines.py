@@ -84,16 +84,22 @@ def format_most_gain(results: Sequence[Result]) -> str:
     return f"{ceil(round(100 * (most - 1), 6))} %"
 
 
+def _name_advised(result: Result) -> str:
+    if result.keeps_plain_ddp:
+        return race_lines.PLAIN_DDP
+    return name_side(result.advised, result) if result.advised else ""
+
+
 def _open_comparison(result: Result, sides: Sides) -> str:
     """Return the words before the subject: a missing winner, and the evidence."""
     if result.outcome is Outcome.WIN:
         judgement = ""
     elif result.outcome is Outcome.AHEAD:
         judgement = "Undecided: "
-    elif result.baseline and result.is_over_all_reduce:
+    elif result.is_over_all_reduce:
         judgement = (
-            f"Use {name_side(result.baseline, result)}, because a rival"
-            f" could gain at most {format_most_gain([result])}: "
+            f"Use {_name_advised(result)}, because a rival could gain at most"
+            f" {format_most_gain([result])}: "
         )
     else:
         judgement = "Too close to call: "
@@ -119,26 +125,33 @@ def _compare(sides: Sides) -> str:
         result.is_bound and result.leader and result.speedup == 1
     ):
         return "was ahead of"
-    ratio = format_ratio(result.speedup)
+    verb = "is" if result.basis in AVERAGED else "was"
+    measure = "" if sides.faster.trial.target else " per epoch"
+    return f"{verb} {_format_speedup(result)} times as fast{measure} as"
+
+
+def _format_speedup(result: Result) -> str:
+    """Return "1.30 (1.12 to 1.51)", after "at least" or the like for a bound."""
+    ratio = format_ratio(result.speedup or 1.0)
     if result.interval:
         low, high = result.interval
         ratio += f" ({format_ratio(low)} to {format_ratio(high)})"
     if result.is_bound:
         ratio = f"{race_lines.name_bound(*result.misses) or 'about'} {ratio}"
-    verb = "is" if result.basis in AVERAGED else "was"
-    measure = "" if sides.faster.trial.target else " per epoch"
-    return f"{verb} {ratio} times as fast{measure} as"
+    return ratio
 
 
 def summarize_result(result: Result) -> str:
     """Return the result in a few words, for the title of a figure's panel."""
     sides = order_sides(result)
     if result.outcome is Outcome.TOO_CLOSE and result.is_over_all_reduce:
-        return f"use {ALL_REDUCE}"
+        return f"use {race_lines.PLAIN_DDP if result.keeps_plain_ddp else ALL_REDUCE}"
     if sides is None or result.leader is None:
         return result.outcome.value
     verb = "wins" if result.winner else "is ahead"
     text = f"{name_side(sides.faster, result)} {verb}"
+    if result.advised is not result.leader:
+        return f"{text}, but use {_name_advised(result)}"
     if result.rival_leads and (close := [x.name for x in result.close_rivals]):
         text += f", {join_names(close)} {'is' if len(close) == 1 else 'are'} close"
     return text
@@ -198,6 +211,10 @@ def list_remarks(verdict: Verdict) -> list[str]:
     if verdict.fastest is None or result.outcome is Outcome.UNRELIABLE:
         return []
     remarks = []
+    if result.handicap:
+        remarks.append(f"The comparison is unfair, because {result.handicap}.")
+    if result.leader and result.advised is not result.leader:
+        remarks.append(f"Use {_name_advised(result)}.")
     if result.basis is Basis.RACE:
         remarks.append(race_lines.describe_misses(result))
         remarks.append(race_lines.describe_plain_gain(result))
@@ -228,14 +245,18 @@ def _describe_told(verdict: Verdict) -> str:
             return f"Only in the table, {ALL_REDUCE} was told the slow {noun}."
         return ""
 
-    if result.untold_speedup is None:
+    untold = result.untold
+    if untold is None or (sides := order_sides(untold)) is None:
         otherwise = "its time without that hint is unknown"
-    elif result.untold_speedup >= 1 + TOLERANCE:
-        otherwise = "if not, it loses"
-    elif 1 / result.untold_speedup >= 1 + TOLERANCE:
-        otherwise = "if not, it still leads"
+    elif untold.interval is None or untold.handicap:
+        otherwise = "if not, the result is undecided"
+    elif untold.winner:
+        verb = "loses" if untold.rival_wins else "wins"
+        otherwise = f"if not, it {verb} by a factor of {_format_speedup(sides.result)}"
     else:
-        otherwise = "if not, it is a draw"
+        whose = "the rival's" if sides.faster is untold.rival else "its"
+        lead = _format_speedup(sides.result)
+        otherwise = f"if not, {whose} lead of {lead} is undecided"
     return f"All-reduce was told the slow {noun}; {otherwise}."
 
 

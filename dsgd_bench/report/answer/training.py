@@ -1,4 +1,4 @@
-"""The settings of a result's winner, and its changes to a user's DDP script."""
+"""The settings of the advised row, and its changes to a user's DDP script."""
 
 from collections.abc import Sequence
 from math import inf
@@ -78,8 +78,6 @@ def _list_compared(column: Column) -> list[ConfigSummary]:
     first = result.advised or result.baseline or column.verdict.fastest
     if first is None:
         return []
-    if result.plain and result.keeps_plain_ddp:
-        first = result.plain.plain
     sides = [x for x in (result.rival, result.baseline) if x and x is not first]
     return [first, *(x for x in sides if median_seconds(x) < inf)]
 

@@ -87,8 +87,6 @@ def shared_caveats(verdicts: Sequence[Verdict]) -> str:
     parts = []
     if ranked := _list_races(verdicts):
         parts.append(_describe_tuning(ranked))
-    if caveat := describe_short_runs(verdicts):
-        parts.append(caveat)
     if any(pairing_matters(v.configs) for v in decided):
         parts.append(PAIRED_NOTE)
     if any(run.fabric == "virtual" for run in all_runs):

@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Protocol
 
-from dsgd_bench.report.answer import verdict
 from dsgd_bench.report.html import results_table, trial_cards
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import (
@@ -98,8 +97,7 @@ def _is_folded(study: StudyReport) -> bool:
 
 
 def _warning_texts(study: StudyReport) -> list[str]:
-    """Return the warnings of a study, except those that its opening has."""
-    return [x.text for x in study.warnings if x.kind != verdict.NO_COMMUNICATION]
+    return [warning.text for warning in study.answer_warnings]
 
 
 def _alert_texts(study: StudyReport) -> list[str]:

@@ -8,6 +8,7 @@ from dsgd_bench.analysis.expectations.findings import (
     HOLDS,
     INCONCLUSIVE,
     NOT_CHECKED,
+    UNEXPECTED,
     ExpectationFinding,
     ExpectationResult,
 )
@@ -20,9 +21,16 @@ from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 TITLE = "Sanity checks of the algorithms"
 SCOPE = (
     "These check that each algorithm behaves as its paper describes. They use this"
-    " study's set-up, and do not reproduce the papers' experiments."
+    " study's set-up, and do not reproduce the papers' experiments. An unexpected"
+    " time or staleness is a finding about this machine and problem, not a failure."
 )
-VERDICT_MARKS = {HOLDS: "+", FAILS: "!", INCONCLUSIVE: "?", NOT_CHECKED: "?"}
+VERDICT_MARKS = {
+    HOLDS: "+",
+    FAILS: "!",
+    UNEXPECTED: "*",
+    INCONCLUSIVE: "?",
+    NOT_CHECKED: "?",
+}
 """Prefix of a terminal line, by verdict."""
 MAX_WIDTH = 100
 """Maximum line width in characters, for readability."""
@@ -39,6 +47,7 @@ def render_text(results: Sequence[ExpectationResult], columns: int) -> list[str]
             lines.append(_wrap(text, columns, VERDICT_MARKS[result.verdict]))
             for finding in (
                 *result.with_verdict(FAILS),
+                *result.with_verdict(UNEXPECTED),
                 *result.with_verdict(INCONCLUSIVE),
             ):
                 entry = f"{DASH} {finding.subject}: {format_finding(finding, result)}"
@@ -62,7 +71,7 @@ def render_markdown(results: Sequence[ExpectationResult]) -> str:
             f" *{expectation.source}.*"
             f" {_format_range(result)}".rstrip()
         )
-        for verdict in (FAILS, INCONCLUSIVE, NOT_CHECKED):
+        for verdict in (FAILS, UNEXPECTED, INCONCLUSIVE, NOT_CHECKED):
             for finding in result.with_verdict(verdict):
                 prefix = f"{finding.subject}: " if finding.subject else ""
                 text = escape_markdown(f"{prefix}{format_finding(finding, result)}")
@@ -98,6 +107,7 @@ def format_count(result: ExpectationResult) -> str:
     holds, fails, unclear = (
         len(result.with_verdict(verdict)) for verdict in (HOLDS, FAILS, INCONCLUSIVE)
     )
+    fails += len(result.with_verdict(UNEXPECTED))
     if not holds + fails:
         return result.verdict
     total = holds + fails + unclear
@@ -134,6 +144,7 @@ def format_totals(results: Sequence[ExpectationResult]) -> str:
     labels = {
         HOLDS: "hold",
         FAILS: "fail",
+        UNEXPECTED: UNEXPECTED,
         INCONCLUSIVE: INCONCLUSIVE,
         NOT_CHECKED: NOT_CHECKED,
     }
@@ -144,7 +155,7 @@ def format_totals(results: Sequence[ExpectationResult]) -> str:
     parts = (
         f"{counts[verdict]} {label}"
         for verdict, label in labels.items()
-        if counts[verdict] or verdict != INCONCLUSIVE
+        if counts[verdict] or verdict not in (UNEXPECTED, INCONCLUSIVE)
     )
     return f"{sum(counts.values())} checks: {', '.join(parts)}"
 

@@ -4,7 +4,7 @@ The first sentence of each is complete, because a short report prints only that 
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec import structs
@@ -12,6 +12,7 @@ from msgspec import structs
 from dsgd_bench.analysis.diagnosis.bus_bandwidth import find_slow_mpi
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.gpu_path import NCCL, STAGED, find_gpu_path
+from dsgd_bench.analysis.metrics.handicaps import crosses_nodes_by_mpi, find_ipc_failure
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.host import placement
@@ -53,7 +54,7 @@ def check_nccl_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
 def check_mpi_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
     """Warn if MPI had a much slower network between nodes than NCCL."""
     if rates := find_slow_mpi(runs):
-        labels = [run.trial.label for run in runs if _crosses_nodes_by_mpi(run)]
+        labels = [run.trial.label for run in runs if crosses_nodes_by_mpi(run)]
         rows = join_names([*dict.fromkeys(labels)]) or "the algorithms that use MPI"
         yield (
             f"MPI reaches only {format_si(rates.mpi, 'bit/s')} between nodes, and NCCL"
@@ -63,20 +64,11 @@ def check_mpi_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
         )
 
 
-def _crosses_nodes_by_mpi(run: RunMetrics) -> bool:
-    is_control = run.trial.facts is not None and run.trial.facts.control
-    return run.trial.nodes > 1 and not is_control and find_gpu_path(run) != NCCL
-
-
 def check_ipc_fallback(runs: Sequence[RunMetrics]) -> Iterator[str]:
     """Warn if algorithms used staged windows because the test of IPC had failed."""
     names_by_failure = defaultdict(list)
     for run in runs:
-        transport, facts = run.provenance.get("gpu_transport"), run.trial.facts
-        if not (isinstance(transport, Mapping) and facts and facts.uses_windows):
-            continue
-        windows, why = str(transport.get("windows")), str(transport.get("why"))
-        if failure := ipc_fallback.find_failure(windows, why):
+        if failure := find_ipc_failure(run):
             names_by_failure[failure].append(name_kind(run.trial.algorithm))
     for failure, names in names_by_failure.items():
         cause = printable(failure).replace(". ", "; ")  # it must stay one sentence
@@ -159,7 +151,7 @@ def _list_nodes(run: RunMetrics) -> list[list[_Rank]]:
 def _list_senders(runs: Sequence[RunMetrics]) -> Iterator[list[_Rank]]:
     """Yield the nodes of the runs that sent vectors to other nodes through MPI."""
     for run in runs:
-        if _crosses_nodes_by_mpi(run):
+        if crosses_nodes_by_mpi(run):
             yield from _list_nodes(run)
 
 

@@ -150,6 +150,7 @@ OTHER_FORMATS = {
         10: ("summary-10", "results/named/summary.json"),
         11: ("summary-11", "summary.json"),
         12: ("summary-12", "results/corrected/summary.json"),
+        13: ("summary-13", "results/corrected/summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),

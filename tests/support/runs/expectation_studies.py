@@ -5,7 +5,7 @@ from dataclasses import replace
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import check_expectations
-from dsgd_bench.analysis.expectations.findings import FAILS
+from dsgd_bench.analysis.expectations.findings import FAILS, UNEXPECTED
 from dsgd_bench.analysis.stats.medians import MIN_RUNS
 from tests.support.runs import synthetic
 
@@ -54,7 +54,8 @@ def verdict_of(name, traces, *, subject=""):
     if not subject:
         return answer.verdict
     result = [f for f in answer.findings if f.subject.startswith(subject)]
-    return next((f.verdict for f in result if f.verdict == FAILS), result[0].verdict)
+    violated = (f.verdict for f in result if f.verdict in (FAILS, UNEXPECTED))
+    return next(violated, result[0].verdict)
 
 
 def stretch(trace, by):

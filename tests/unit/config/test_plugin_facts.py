@@ -17,7 +17,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import comparison
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.expectations import checks
-from dsgd_bench.analysis.expectations.findings import FAILS
+from dsgd_bench.analysis.expectations.findings import FAILS, UNEXPECTED
 from dsgd_bench.analysis.metrics import step_time
 from dsgd_bench.analysis.verification.invariants import verify_trace
 from dsgd_bench.cli import dispatch
@@ -163,7 +163,10 @@ def failed_checks(trace):
     findings = [
         f for answer in checks.check_expectations(lines) for f in answer.findings
     ]
-    return [*verify_trace(trace).failed, *(f for f in findings if f.verdict == FAILS)]
+    return [
+        *verify_trace(trace).failed,
+        *(f for f in findings if f.verdict in (FAILS, UNEXPECTED)),
+    ]
 
 
 @pytest.mark.slow

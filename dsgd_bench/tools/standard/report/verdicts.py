@@ -8,6 +8,7 @@ from typing import Any
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.verdict import Certainty, Verdict
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
+from dsgd_bench.analysis.metrics.handicaps import describe_handicap
 from dsgd_bench.io.escape import token
 from dsgd_bench.io.fom_line import FigureOfMerit
 from dsgd_bench.io.phrases import join_names
@@ -165,7 +166,17 @@ def find_doubts(
         f"there is no valid result of {join_names(unranked)}": unranked,
         f"runs of {join_names(unverified)} fail verification": unverified,
     }
-    return tuple(text for text, rows in doubts.items() if rows and standing.leaders)
+    if not standing.leaders:
+        return ()
+    # The all-reduce side loses to a rival, and all rivals lose to all-reduce.
+    leading = {run.trial.is_all_reduce for run in standing.leaders[0].runs}
+    losers = {
+        entry.row: [run for run in entry.runs if run.trial.is_all_reduce not in leading]
+        for entry in cells
+    }
+    handicap = describe_handicap([run for entry in cells for run in entry.runs], losers)
+    found = [text for text, rows in doubts.items() if rows]
+    return (*found, handicap) if handicap else tuple(found)
 
 
 def assess_certainty(standing: Standing, doubts: Collection[str]) -> Certainty:

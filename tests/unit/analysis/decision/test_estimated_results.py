@@ -235,6 +235,26 @@ def test_the_untold_speedup_is_that_of_the_seeds():
     assert result.untold_speedup == pytest.approx(2 * 1.05)
 
 
+@pytest.mark.parametrize(
+    ("epochs", "noise", "words"),
+    [
+        (1.5, 0.1, "it loses by a factor of 1.25 ("),
+        (1.25, 0.1, "the rival's lead of 1.04 ("),
+        (0.9, 0.1, "it wins by a factor of 1.33 ("),
+        (1.5, 0.7, "the rival's lead of 1.25 ("),
+        (1.15, 0.1, "its lead of 1.04 ("),
+    ],
+)
+def test_the_interval_decides_on_an_untold_all_reduce(epochs, noise, words):
+    told = simulated_row("allreduce-balanced", 1.0)
+    verdict = single_verdict(
+        simulated_row("sgp", 0.5, 1.2),
+        change(told, "trial", settings={"drop_stragglers": True}),
+        simulated_row("allreduce", 0.5, epochs, noise=noise),
+    )
+    assert f"if not, {words}" in verdict.sentence
+
+
 def test_a_miss_counts_the_epochs_of_its_whole_run():
     (missed,) = change(make_runs("sgp", None), "times", per_epoch=2.0)  # for 50 s
     assert _count_epochs(missed) == 25

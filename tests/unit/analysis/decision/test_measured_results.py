@@ -213,7 +213,7 @@ def test_a_told_baseline_comes_with_the_speedup_over_the_best_untold_one(
         make_runs("allreduce", untold[0]),
         make_runs("allreduce-bucketed", untold[1]),
     )
-    assert verdict.result.untold_speedup == speedup
+    assert verdict.result.untold_speedup == pytest.approx(speedup)
 
 
 def test_only_the_largest_size_is_offered_a_confirmation():

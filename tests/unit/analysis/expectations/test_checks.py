@@ -9,7 +9,12 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import group_runs, summarize
 from dsgd_bench.analysis.comparison import compare_configs
 from dsgd_bench.analysis.expectations.checks import EXPECTATIONS, check_expectations
-from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
+from dsgd_bench.analysis.expectations.findings import (
+    FAILS,
+    HOLDS,
+    NOT_CHECKED,
+    UNEXPECTED,
+)
 from dsgd_bench.analysis.expectations.timing import check_no_waiting
 from tests.support.runs import synthetic, tuned_runs
 from tests.support.runs.expectation_studies import (
@@ -137,13 +142,15 @@ VIOLATIONS = [
     ids=[f"{n}-{k}" for n, k, _ in VIOLATIONS],
 )
 @pytest.mark.slow
-def test_violation_fails_its_expectation(name, kind, violation):
+def test_only_the_violation_of_an_invariant_is_a_failure(name, kind, violation):
     traces = study_traces(dict.fromkeys(["allreduce", kind]))
     assert verdict_of(name, traces, subject=kind) == HOLDS
     violation(traces[kind, FACTOR])
-    assert verdict_of(name, traces, subject=kind) == FAILS
+    is_invariant = name in ("traffic", "servers", "bounded", "same-model", "weights")
+    verdict = FAILS if is_invariant else UNEXPECTED
+    assert verdict_of(name, traces, subject=kind) == verdict
     (answer,) = [a for key, a in results_by_name(traces).items() if key == name]
-    assert all(finding.why for finding in answer.with_verdict(FAILS))
+    assert all(finding.why for finding in answer.with_verdict(verdict))
 
 
 def test_waiting_for_a_partners_large_message_fails_no_check():
@@ -203,7 +210,7 @@ def test_baseline_with_other_tuned_settings_is_not_compared():
 
 
 @pytest.mark.parametrize(
-    ("stops", "verdict"), [(False, "does not hold"), (True, "not tested")]
+    ("stops", "verdict"), [(False, "unexpected"), (True, "not tested")]
 )
 def test_runs_that_stop_at_the_target_fail_no_steady_state_check(stops, verdict):
     key = {"measure.stop_at_target": stops}

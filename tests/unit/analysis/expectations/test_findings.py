@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, INCONCLUSIVE
+from dsgd_bench.analysis.expectations.findings import HOLDS, INCONCLUSIVE, UNEXPECTED
 from dsgd_bench.report.tables import expectations
 from tests.support.runs.expectation_studies import (
     ASYNC_SLOWDOWN,
@@ -25,4 +25,4 @@ def test_timing_violation_in_a_single_run_is_inconclusive(name):
     result = results_by_name(traces, repeats=1)[name]
     assert result.verdict == INCONCLUSIVE
     assert INCONCLUSIVE in "\n".join(expectations.render_text([result], 100))
-    assert results_by_name(traces)[name].verdict == FAILS
+    assert results_by_name(traces)[name].verdict == UNEXPECTED

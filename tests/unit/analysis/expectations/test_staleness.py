@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
+from dsgd_bench.analysis.expectations.findings import HOLDS, NOT_CHECKED, UNEXPECTED
 from tests.support.runs.expectation_studies import scale, study_traces, verdict_of
 
 pytestmark = pytest.mark.usefixtures("few_figures_in_module")
@@ -18,13 +18,13 @@ def test_summed_gradients_allow_higher_staleness():
     assert verdict_of("typical-staleness", traces) == HOLDS
     alone = study_traces(["dasgd"])
     alone["dasgd", 1.0].arrays["staleness"] += 1.5 * 7
-    assert verdict_of("typical-staleness", alone) == FAILS
+    assert verdict_of("typical-staleness", alone) == UNEXPECTED
 
 
 def test_staleness_is_not_checked_for_simulated_lockstep():
     traces = study_traces(["adpsgd"], factors=[1.0])
     trace = traces["adpsgd", 1.0]
     scale(trace, "staleness", 0.1)
-    assert verdict_of("typical-staleness", traces) == FAILS
+    assert verdict_of("typical-staleness", traces) == UNEXPECTED
     trace.fabric = "virtual"
     assert verdict_of("typical-staleness", traces) == NOT_CHECKED

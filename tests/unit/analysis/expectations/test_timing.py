@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, NOT_CHECKED
+from dsgd_bench.analysis.expectations.findings import HOLDS, NOT_CHECKED, UNEXPECTED
 from dsgd_bench.spec.trial import SlowdownSpec
 from tests.support.runs.expectation_studies import (
     FACTOR,
@@ -31,7 +31,7 @@ def test_overlapped_exchange_must_not_be_slower(beside, after):
     traces = study_traces([beside, after], factors=[1.0])
     assert verdict_of("overlap", traces) == HOLDS
     stretch(traces[beside, 1.0], 1.3)
-    assert verdict_of("overlap", traces) == FAILS
+    assert verdict_of("overlap", traces) == UNEXPECTED
 
 
 def make_slowdown_random(trace):
@@ -52,7 +52,7 @@ def test_random_delays_must_not_cost_more_than_in_allreduce(baseline, rival):
     assert result["jitter"].verdict == HOLDS
     assert "all-wait" not in result
     stretch(traces[rival, FACTOR], 1.5)
-    assert verdict_of("jitter", traces) == FAILS
+    assert verdict_of("jitter", traces) == UNEXPECTED
 
 
 def test_faster_to_target_is_not_checked_if_all_miss():

@@ -598,10 +598,8 @@ def test_the_setup_names_the_network(networks, text):
 @pytest.mark.parametrize(
     ("balanced", "otherwise"),
     [
-        (3.6, "if not, it still leads."),
-        (3.7, "if not, it is a draw."),
-        (4.3, "if not, it is a draw."),
-        (4.5, "if not, it loses."),
+        (3.6, "if not, the result is undecided."),
+        (8.0, "if not, the result is undecided."),
         (None, "its time without that hint is unknown."),
         (0.5, ""),
     ],

@@ -56,7 +56,20 @@ def test_beside_a_rivals_win_the_finding_counts_the_wins_of_all_reduce():
     ]
     loss, tie = (make_condition(4.0, allreduce=x, sgp=1.0) for x in (1.5, 1.0))
     assert answer(*wins, *loss).lead.endswith("fastest in 2 of the 3 conditions.")
-    assert answer(*wins, *tie).lead.endswith(f"slower or one rank 3{TIMES} slower.")
+    assert answer(*wins).lead == "All-reduce is fastest in every condition."
+    assert answer(*wins, *tie).lead == "Use all-reduce in every condition."
+
+
+@pytest.mark.parametrize("has_win", [False, True])
+def test_the_finding_counts_every_condition_that_advises_all_reduce(has_win):
+    overview = answer(
+        *make_condition(1.0, allreduce=1.0, sgp=1.3 if has_win else 1.0),
+        *make_condition(2.0, allreduce=1.0, sgp=1.0),
+        *make_condition(3.0, allreduce=1.5, sgp=1.0),
+    )
+    assert overview.lead.endswith("Use all-reduce in 2 of the 3 conditions.")
+    forms = [result.settings.partition(",")[0] for result in overview.results]
+    assert forms == ["all-reduce", "all-reduce", "SGP"]
 
 
 @pytest.mark.parametrize(

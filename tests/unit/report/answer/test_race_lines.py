@@ -8,6 +8,7 @@ import pytest
 
 from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
 from dsgd_bench.report import Report
+from dsgd_bench.report.answer.result_lines import summarize_result
 from dsgd_bench.report.answer.verdict import list_beaten_trials
 from dsgd_bench.report.export.cells import describe_cells
 from tests.support.runs.report_curves import make_study
@@ -84,9 +85,23 @@ def test_two_lucky_seeds_give_a_rival_no_gain_over_plain_ddp():
         race_runs("allreduce", "leader", *BASELINE),
         race_runs("allreduce-bucketed", "challenger", 20.0, 22.0, is_plain_ddp=True),
     ).result
-    assert result.advised is result.rival
+    assert result.leader is result.rival
+    assert result.advised is result.plain.plain
     assert result.plain.speedup == pytest.approx(result.speedup)
     assert result.keeps_plain_ddp
+
+
+def test_an_undecided_lead_over_plain_ddp_advises_it_everywhere():
+    rows = (
+        race_runs("allreduce-bucketed", "leader", *BASELINE, is_plain_ddp=True),
+        race_runs("sgp", "leader", 15.0, 25.0, 24.0, 22.0),
+    )
+    verdict = single_verdict(*rows)
+    record = verdict.record()["result"]
+    assert (record["leader"], record["advised"]) == ("sgp", "allreduce-bucketed")
+    assert "Use plain DDP." in verdict.sentence
+    assert summarize_result(verdict.result) == "SGP is ahead, but use plain DDP"
+    assert answer(*rows).results[0].settings.startswith("bucketed all-reduce")
 
 
 def test_plain_ddp_can_be_the_best_choice():
@@ -134,7 +149,7 @@ def test_a_leaders_miss_loses_that_seed_and_nothing_else(status):
 
 def test_a_short_budget_gives_no_win_to_a_leader_that_always_missed():
     verdict = single_verdict(*make_race(*[None] * 4, baseline=[200.0] * 4))
-    assert (verdict.winner, verdict.result.advised.name) == (None, "all-reduce")
+    assert (verdict.winner, verdict.result.preferred.name) == (None, "all-reduce")
 
 
 @pytest.mark.parametrize("rate", ["written", "default"])

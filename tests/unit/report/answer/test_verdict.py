@@ -247,7 +247,9 @@ def test_short_runs_are_flagged(baseline, steps, winner, settings, expected):
         replace(run, trial=replace(run.trial, settings=settings))
         for run in make_runs(winner, 1.0, steps=20)
     ]
-    note = verdict.shared_caveats(decide(make_runs(baseline, 2.0, steps=steps), runs))
+    note = verdict.describe_short_runs(
+        decide(make_runs(baseline, 2.0, steps=steps), runs)
+    )
     assert ("may not hold for long training" in note) == bool(expected)
     assert expected in note
 

@@ -8,9 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS
+from dsgd_bench.analysis.expectations.findings import FAILS, HOLDS, UNEXPECTED
+from dsgd_bench.report import Report
 from dsgd_bench.report.figures.drawing import RenderedFigure
 from dsgd_bench.report.html import page
+from dsgd_bench.report.warnings.checks import ReportWarning
 from dsgd_bench.tools.bundles.bundle_comparison import ReportComparison
 from tests.support.runs.report_pages import KINDS, make_runs, make_study, page_body
 
@@ -82,7 +84,7 @@ def test_control_warning_precedes_all_studies():
     assert_order(notebook, warning, "Seconds to reach", "<table>")
 
 
-@pytest.mark.parametrize("outcome", [HOLDS, FAILS])
+@pytest.mark.parametrize("outcome", [HOLDS, UNEXPECTED, FAILS])
 def test_expectations_are_collapsed_unless_one_fails(outcome):
     toy = make_study(make_runs())
     answer = toy.answers[0]
@@ -90,6 +92,20 @@ def test_expectations_are_collapsed_unless_one_fails(outcome):
     toy = replace(toy, answers=(replace(answer, findings=(finding,)),))
     (tag,) = re.findall(r'<details class="card papers"[^>]*>', page_body(toy))
     assert ("open" in tag) == (outcome == FAILS)
+    for text in page_body(toy), Report((toy,), "").brief():
+        assert ("1 check fails" in text) == (outcome == FAILS)
+
+
+@pytest.mark.parametrize("kind", ["crashed", "unreached", "partly-tuned", "unsaid"])
+def test_the_page_and_the_terminal_have_the_same_warnings(kind):
+    toy = make_study(make_runs())
+    toy = replace(toy, warnings=(ReportWarning(kind, "Something is wrong."),))
+    body = page_body(toy)
+    card = body.partition("<h3>Warnings</h3>")[2].partition("</ul>")[0]
+    paragraphs = Report((toy,), "").format_body(100, is_full=False)
+    printed = [" ".join(x[2:].split()) for x in paragraphs if x.startswith("! ")]
+    assert re.findall("<li>(.*)</li>", card) == printed
+    assert "Something is wrong." in body
 
 
 def test_bundle_comparison_ignores_the_figure_markup():

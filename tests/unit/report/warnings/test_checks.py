@@ -170,7 +170,7 @@ ONE_CORE, TWO_CORES = ("0", "1", "2", "3"), ("0-1", "2-3", "4-5", "6-7")
         ("with-thread", True, "measured", ("0-7",) * 4, None),
         ("with-thread", True, "emulated", ONE_CORE, None),
         ("waits", True, "emulated", ONE_CORE, "Give each rank a spare core"),
-        ("waits", True, "emulated", TWO_CORES, "are. Use another MPI library"),
+        ("waits", True, "emulated", TWO_CORES, "computing. Use another MPI library"),
         ("waits", False, "emulated", TWO_CORES, "Set progress"),
     ],
 )
@@ -255,9 +255,9 @@ def test_six_valid_repeats_cause_no_warning(tmp_path):
 @pytest.mark.parametrize(
     ("runs", "expected"),
     [
-        ([["numpy"] * 4], "In 1 of 1 runs, all ranks used NumPy"),
-        ([["avx2"] * 3 + ["numpy"]], "In 1 of 1 runs, some or all ranks used NumPy"),
-        ([["avx2"] * 4, None], "In 1 of 2 runs, some or all ranks used NumPy"),
+        ([["numpy"] * 4], "In 1 of 1 runs, ranks used NumPy"),
+        ([["avx2"] * 3 + ["numpy"]], "In 1 of 1 runs, ranks used NumPy"),
+        ([["avx2"] * 4, None], "In 1 of 2 runs, ranks used NumPy"),
         ([["avx2"] * 3 + ["avx512"]], None),
         ([None], None),
     ],

@@ -87,6 +87,18 @@ def test_sampling_error_must_move_the_median_at_a_written_target(close, origin, 
     assert bool(warn("doubtful-target", runs)) == warns
 
 
+@pytest.mark.parametrize(
+    ("seconds", "is_sweep", "warns"),
+    [(2.0, True, False), (60.0, True, True), (None, True, True), (2.0, False, True)],
+)
+def test_a_sweep_asks_for_a_larger_budget_only_if_a_miss_could_have_won(
+    seconds, is_sweep, warns
+):
+    rows = make_runs("allreduce", seconds), make_runs("sgp", None)  # it ends at 50 s
+    rows = [with_settings(runs, {"protocol": 2} if is_sweep else {}) for runs in rows]
+    assert bool(warn("unreached", *rows)) == warns
+
+
 def share_cores(kind, seconds, **times):
     runs = with_settings(make_runs(kind, seconds), {"compute.mode": "emulated"})
     return with_origin(change(runs, "times", **times), oversubscribed=True)

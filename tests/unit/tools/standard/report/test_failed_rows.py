@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.tools.standard.report.failed_rows import suggest_setting
 from tests.support.runs.marked_runs import (
@@ -92,3 +93,16 @@ def test_one_node_can_leave_shared_memory():
     runs = marked_runs("sgp", [1000], nodes=1, per_node=4)
     shared = [replace(run, provenance={"transport": "shared"}) for run in runs]
     assert suggest_setting("adpsgd", "", shared) == "--transport mpi"
+
+
+@pytest.mark.slow
+def test_a_handicap_of_the_losing_side_is_a_doubt():
+    origin = RunEnvironment(host_kernels=["numpy"])
+    runs = typical_runs([4])
+    fair = report_of(runs).studies[0].verdicts
+    slowed = (
+        report_of([replace(run, origin=origin) for run in runs]).studies[0].verdicts
+    )
+    assert "significant" in {verdict.certainty for verdict in fair}
+    assert "significant" not in {verdict.certainty for verdict in slowed}
+    assert "ran without the compiled kernels" in slowed[0].sentence
