@@ -8,8 +8,7 @@ import torch
 
 from dsgd_bench.errors import LoopError
 from dsgd_bench.pytorch.checks.identical_data import IdenticalDataCheck
-from dsgd_bench.pytorch.internals import loss_reduction, versions
-from dsgd_bench.pytorch.job import world
+from dsgd_bench.pytorch.internals import loss_reduction
 from dsgd_bench.pytorch.parameters.model import LocalModel
 from dsgd_bench.pytorch.settings import LoopSettings
 
@@ -22,7 +21,8 @@ SAMPLE_LOSSES = {"Abs", "Pow"}
 
 SUM_MESSAGE = (
     "the loss is a sum over the batch, so BalancedSampler weights a rank's gradient by "
-    "its share twice: use the mean, as with reduction='mean'"
+    "its share twice: use the mean, as with reduction='mean', and do not divide the "
+    "gradients"
 )
 
 
@@ -49,34 +49,25 @@ class FirstStepChecks:
         averages_gradients = "identical" in settings.algorithm.traits
         steps = 2 if averages_gradients and not has_shares else 1
         self._data = IdenticalDataCheck(fabric, model, steps)
-        self._model, self._hooks = model, ExitStack()
-        self._summed_versions: list[tuple[int, int]] | None = None
+        self._hooks, self._has_sum = ExitStack(), False
         if has_shares and not in_framework:
             self._hooks.enter_context(observing_losses(self._note_loss))
 
     def _note_loss(self, has_sum: bool) -> None:
-        self._summed_versions = self._read_versions() if has_sum else None
-
-    def _read_versions(self) -> list[tuple[int, int]]:
-        gradients = [p.grad for p in self._model.parameters if p.grad is not None]
-        return list(zip(map(id, gradients), versions(gradients), strict=True))
+        self._has_sum = has_sum
 
     def check_step(self, *, has_weight: bool) -> None:
         """Check a step's gradients, before they are weighted or unscaled."""
         self._data.note_step()
-        summed = self._summed_versions
+        has_sum = self._has_sum
         self.remove_hooks()
-        if summed is None or has_weight:
-            return
-        if summed == self._read_versions():
+        if has_sum and not has_weight:
             raise LoopError(SUM_MESSAGE)
-        if world.get_rank() == 0:  # the script may have divided its gradients
-            world.warn_once(SUM_MESSAGE)
 
     def remove_hooks(self) -> None:
         """Stop watching the backward pass."""
         self._hooks.close()
-        self._summed_versions = None
+        self._has_sum = False
 
     def close(self) -> None:
         """Complete the checks after the block's last pause; collective."""

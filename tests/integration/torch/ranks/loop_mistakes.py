@@ -297,19 +297,18 @@ def a_summed_loss_is_reported():
         x = torch.randn(4, 6, generator=torch.Generator().manual_seed(RANK + 9 * step))
         return mse_loss(model(x.double()), x[:, :1].double(), reduction="sum")
 
-    for name, divides in product(("allreduce", "diloco"), (False, True)):
+    for name, edits in product(("allreduce", "diloco"), (False, True)):
         sampler = BalancedSampler(range(64 * SIZE), 4)
         model, optimizer = create(name, sampler=sampler)
         with warnings_of_any_rank() as printed, optimizer:
             for _ in islice(sampler, 1):
                 summed(model, 0).backward()
-                if divides:
+                if edits:
                     model.last.weight.grad /= 4
-                else:
-                    with pytest.raises(LoopError, match="loss is a sum"):
-                        optimizer.step()
+                with pytest.raises(LoopError, match="loss is a sum"):
+                    optimizer.step()
                 optimizer.step()
-        assert ("loss is a sum" in " ".join(printed)) == divides
+        assert not printed
     assert not warnings_of("allreduce", batch_loss, balanced=True)
     assert not warnings_of("allreduce", summed)  # as under DDP
     assert not warnings_of("adpsgd", summed, balanced=True)  # all batches are equal
