@@ -11,7 +11,9 @@ from typing import Any, Self, cast
 import torch
 from torch.optim import Optimizer
 
+from dsgd_bench.config.learning_rate import scaling_rule
 from dsgd_bench.errors import ConfigError, LoopError
+from dsgd_bench.io import printing
 from dsgd_bench.io.escape import printable
 from dsgd_bench.pytorch.balancing.balancing import (
     STATE_KEY,
@@ -201,6 +203,27 @@ class ManagedOptimizer(DistributedOptimizer):
         """Take over a framework's clipping if it belongs after an average."""
         if self._can_clip_mean and max_norm > 0 and not self.clips:
             self._settings = replace(self._settings, max_grad_norm=float(max_norm))
+
+    def raise_default_clipping(self, default_norm: float) -> None:
+        """Clip at a framework's default times the factor for single workers' Adams.
+
+        The same script under DDP would average the batches of all workers.
+        """
+        settings = self._settings
+        workers = self.size // settings.ranks_per_worker
+        classes = type(self.optimizers[0]).__mro__
+        is_adam = any("adam" in each.__name__.lower() for each in classes)
+        rule = scaling_rule("", "adamw", workers, facts=settings.algorithm)
+        if self.clips or not (is_adam and rule.scales_clipping):
+            return
+        max_norm = default_norm * rule.clip_factor(workers, workers)
+        self._settings = replace(settings, max_grad_norm=max_norm)
+        if world.get_rank() == 0:
+            printing.print_stderr(
+                f"dsgd-bench: each worker clips its own gradient, so the default "
+                f"threshold is {max_norm:.3g} in place of {default_norm:g}; to choose "
+                "one, put max_grad_norm in settings"
+            )
 
     def clip_next_step(self, parameters: list[torch.Tensor], max_norm: float) -> bool:
         """Take over one clipping of the whole gradient, if possible; return whether."""

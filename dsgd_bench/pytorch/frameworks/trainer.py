@@ -7,7 +7,7 @@ from typing import Any
 
 import torch
 import transformers
-from transformers import Trainer, TrainerCallback
+from transformers import Trainer, TrainerCallback, TrainingArguments
 from transformers.trainer import OPTIMIZER_NAME, SCHEDULER_NAME
 from transformers.trainer_jit_checkpoint import JITCheckpointCallback
 
@@ -34,6 +34,8 @@ class _BlockCallback(TrainerCallback):
 
     def on_train_begin(self, args: Any, *_: object, optimizer: Any, **__: Any) -> None:
         managed = optimizer.optimizer
+        if args.max_grad_norm == TrainingArguments.max_grad_norm:
+            managed.raise_default_clipping(args.max_grad_norm)
         managed.clip_mean_gradient(args.max_grad_norm or 0.0)
         managed.saves_on_each_node = args.save_on_each_node
         if not managed.has_identical_models:
@@ -65,6 +67,10 @@ class DistributedTrainer(Trainer):
     model, it averages the loss over its own tokens, because exchanging the counts would
     make the ranks wait. The training metrics of TRL's trainers are then estimates from
     rank 0, while evaluation is exact.
+
+    If each of n workers clips its own gradient for Adam, as under gossip, the default
+    ``max_grad_norm`` of 1.0 becomes 2 sqrt(n). Any other value is kept, and so is a
+    ``max_grad_norm`` in `settings`.
 
     Parameters
     ----------

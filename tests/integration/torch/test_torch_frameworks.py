@@ -41,6 +41,7 @@ ADAPTERS = (
     "a_missing_optimizer_state_is_reported",
     "a_signal_leads_to_one_checkpoint",
     "a_head_trains_on_a_bfloat16_base",
+    "gossip_raises_only_the_trainers_default_clipping",
 )
 BALANCING = (
     "the_benchmark_trains_on_all_samples_in_each_framework",

@@ -699,3 +699,18 @@ def released_checkpoints_resume(folder):
         train(resumed)
         expected = torch.load(earlier / adapter_states.FINAL_WEIGHTS)
         assert_close(weights(resumed.model), expected)
+
+
+def gossip_raises_only_the_trainers_default_clipping(folder):
+    def train(algorithm, max_grad_norm, **settings):
+        run = Run(folder / algorithm, algorithm, settings)
+        options = {"max_grad_norm": max_grad_norm, "save_strategy": "no"}
+        runs.create_trainer(run, eval_strategy="no", **options).train()
+        return weights(run.model)
+
+    close = partial(torch.allclose, rtol=0, atol=1e-5)
+    raised, unraised = train("sgp", 1.0), train("sgp", 1.0, max_grad_norm=1.0)
+    assert close(raised, train("sgp", 2 * 2**0.5))
+    assert close(unraised, train("sgp", 1.0 + 1e-9))
+    assert not close(raised, unraised)
+    assert close(train("allreduce", 1.0), train("allreduce", 1.0 + 1e-9))
