@@ -19,6 +19,9 @@ from dsgd_bench.analysis.stats.medians import median, ratio_of_medians
 
 RESAMPLED = "resampled"
 
+UPDATE_KEY = "compute.update"
+"""A setting whose default depends on the network, so that a pair may differ in it."""
+
 
 @dataclass(frozen=True)
 class ValidationPair:
@@ -108,6 +111,9 @@ def match_pairs(
                 for candidate in measured
                 if legacy_runs.has_legacy(candidate.group.runs) == legacy
             ]
+        if len(measured) > 1:  # or under both rules for the updates
+            rule = _read_update_rule(summary)
+            measured = [each for each in measured if _read_update_rule(each) == rule]
         if len(measured) == 1:  # otherwise the match is missing or ambiguous
             matched.append(ValidationPair(measured[0], summary))
     return matched
@@ -151,6 +157,10 @@ def _staleness_counts(group: RunGroup) -> Counter[int]:
     return total
 
 
+def _read_update_rule(summary: ConfigSummary) -> object:
+    return summary.group.first.trial.factors.get(UPDATE_KEY)
+
+
 def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object, ...]:
     """Return the settings on which a measurement and its simulation must agree.
 
@@ -162,6 +172,7 @@ def _match_key(summary: ConfigSummary, *, ignore_compute: bool) -> tuple[object,
     kept = sorted(
         (name, value)
         for name, value in factors
-        if name.partition(".")[0] not in ignored and name != legacy_runs.DEFINITION_KEY
+        if name.partition(".")[0] not in ignored
+        and name not in (legacy_runs.DEFINITION_KEY, UPDATE_KEY)
     )
     return ignore_compute, *kept

@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
-from dsgd_bench.config import from_dict, groups, nodes, sweep
+from dsgd_bench.config import defaults, from_dict, groups, nodes, sweep
 from dsgd_bench.config.cells import form_choice, problem_parts, regrouping, searches
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.standard import benchmark_targets
@@ -187,9 +187,12 @@ def with_networks(study: Study, network: Callable[[Trial], NetworkSpec]) -> Stud
     ConfigError
         If a trial cannot be simulated over its network.
     """
+    has_written_rule = defaults.writes_update_rule(study.tables)
 
     def changed(trial: Trial) -> Trial:
         trial = structs.replace(trial, network=network(trial), env={}, nodes=0)
+        if trial.compute.update == "added" and trial.trains and not has_written_rule:
+            trial = defaults.with_update_rule(trial)
         check_trial(trial)
         return trial
 

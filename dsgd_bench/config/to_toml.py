@@ -8,7 +8,13 @@ from typing import Any
 from dsgd_bench.config import problem_rule
 from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.spec.network import NetworkSpec
-from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, ProblemSpec, Trial
+from dsgd_bench.spec.trial import (
+    TARGET_KEYS,
+    AlgorithmSpec,
+    BudgetSpec,
+    ProblemSpec,
+    Trial,
+)
 
 DERIVED_SETTINGS = (
     "algorithm.rule",
@@ -45,6 +51,11 @@ def format_study(settings: Mapping[str, Any]) -> str:
     }
     if settings["slowdown.kind"] != defaults["slowdown.kind"]:
         defaults.pop("slowdown.factor")  # a slowdown must state its factor explicitly
+    # For these keys, a study has other defaults than a trial: see `config.defaults`.
+    if settings["compute.mode"] != "measured":
+        defaults.pop("compute.update")
+    if any(settings.get(f"measure.target.{key}") is not None for key in TARGET_KEYS):
+        defaults.pop("measure.average_window")
 
     tables: dict[str, list[str]] = {"study": []}
     for name, value in settings.items():

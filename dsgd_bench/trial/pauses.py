@@ -13,25 +13,20 @@ A persistent straggler begins no step that would end after the next evaluation i
 random delay cannot be foreseen, so a pause waits for it.
 """
 
-import gc
 import math
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-import numpy as np
 from msgspec import structs
 
 from dsgd_bench import arrays
-from dsgd_bench.errors import ConfigError
-from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE, CheckpointState
+from dsgd_bench.exchanges.checkpoint_state import CheckpointState
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import BudgetSpec
 from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trace.progress import RowLog
-from dsgd_bench.trial.budget import gradient_limit
 from dsgd_bench.trial.plan import ITERATE, SegmentEnd, SegmentPlan, pack_model
-from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY, PAUSE_REMEDY
 from dsgd_bench.trial.scoring.epoch_evaluation import EpochEvaluation
 from dsgd_bench.trial.scoring.evaluation import TimedModel
 from dsgd_bench.trial.segments import SegmentResult
@@ -50,7 +45,6 @@ class PausedTraining(SegmentPlan):
         super().__init__(*arguments)
         trial, runtime, fabric = self._trial, self.runtime, self.fabric
         problem, folder = runtime.problem, runtime.folder
-        self._budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
         self._due: int | None = None  # gradients of all workers at the next evaluation
         self._epochs: EpochEvaluation | None = None
         if trial.measure.evaluate_every:
@@ -84,29 +78,16 @@ class PausedTraining(SegmentPlan):
         fabric, start_offset = self.fabric, self.fabric.clock_offset()
         with self._recording():
             self._run_until(self._next_pause())
-        if self._checkpoint is not None:
-            self._checkpoint.arrays.clear()  # free them, although `_start` may hold it
+        self._free_restored_state()
         offsets = start_offset, fabric.clock_offset()
         end = SegmentEnd.agree(fabric, self.result.final.time, offsets)
         steps = self.result.final.steps
         trained = self._is_exhausted(self.count_gradients(steps), end.elapsed)
         state = pack_model(self.result.final) if trained else self._export_state()
-        # The next segment may reuse the memory of these arrays.
-        state = {name: np.array(arrays.to_host(x)) for name, x in state.items()}
+        state = self._copy_to_host(state)
         if self.saves:
             self._save(state, end, trained=trained)
-        self.shard.end_segment(end.origin)
-        self._checkpoint = Checkpoint(
-            steps, end.elapsed, state, {}, np.empty(0), trained=trained
-        )
-
-        # Free the vectors of this segment, which reference cycles may hold.
-        del self.result
-        if fabric.kind == "mpi":
-            gc.collect()
-        else:
-            self.runtime.free_unused_models(fabric)
-        fabric.reclaim()
+        self._end_segment(state, end, trained=trained)
 
     def end_training(self) -> bool:
         """Return whether the training is complete; the last pause has saved it."""
@@ -119,12 +100,6 @@ class PausedTraining(SegmentPlan):
         saved, epochs = self._checkpoint, self._epochs
         return bool((epochs and epochs.ends_early) or (saved and saved.trained))
 
-    def _is_exhausted(self, gradients: int, elapsed: float) -> bool:
-        """Return whether the trial's own budget is used up."""
-        budget, epoch = self._budget, self.runtime.problem.samples
-        limit = gradient_limit(budget, self.workers, self._trial.mean_step_batch, epoch)
-        return gradients >= limit or elapsed >= (budget.seconds or math.inf)
-
     def _next_pause(self) -> BudgetSpec:
         """Return the budget up to the next evaluation or checkpoint."""
         trial, budget = self._trial, self._budget
@@ -132,9 +107,7 @@ class PausedTraining(SegmentPlan):
             samples = self._due * trial.mean_step_batch
             samples = min(samples, budget.samples or samples)
             budget = structs.replace(budget, samples=samples)
-        if (interval := trial.measure.checkpoint_interval) and trial.network is None:
-            elapsed = self._checkpoint.elapsed if self._checkpoint else 0.0
-            end = math.nextafter(elapsed + interval, math.inf)
+        if (end := self._next_checkpoint_time()) < math.inf:
             budget = structs.replace(budget, seconds=min(end, budget.seconds or end))
         return budget
 
@@ -166,12 +139,7 @@ class PausedTraining(SegmentPlan):
 
     def _export_state(self) -> Arrays:
         """Return the arrays that the next segment and an evaluation need."""
-        state = self.result.state.export()
-        if self.fabric.agree(INCOMPLETE in state, any):
-            raise ConfigError(
-                f"optimizer {self._trial.optimizer.kind} would lose state at every "
-                f"pause: {OPTIMIZER_REMEDY}, or {PAUSE_REMEDY}"
-            )
+        state = super()._export_state()
         if (
             loader.is_pinned(self._trial.algorithm.kind)
             or self._trial.compute.parameters

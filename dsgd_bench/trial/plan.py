@@ -1,5 +1,7 @@
 """The plan of a trial's segments, with their recording and their checkpoints."""
 
+import gc
+import math
 import platform
 import time
 from collections.abc import Iterator
@@ -13,15 +15,17 @@ from msgspec import structs
 from dsgd_bench import arrays, trace
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.exchanges.checkpoint_state import CheckpointState
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE, CheckpointState
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.spec.memory import SnapshotBudget
 from dsgd_bench.spec.trial import BudgetSpec
-from dsgd_bench.trace.checkpoint import Arrays
+from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import RowLog
-from dsgd_bench.trial.resuming import StartingPoint
+from dsgd_bench.trial.budget import gradient_limit
+from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY, PAUSE_REMEDY, StartingPoint
 from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
 from dsgd_bench.trial.scoring.evaluation import TimedModel, uses_grid_steps
 from dsgd_bench.trial.scoring.snapshot_budget import count_possible_snapshots
@@ -104,6 +108,7 @@ class SegmentPlan:
         self.runtime, self.fabric, self.shard = runtime, fabric, shard
         self._start, self._checkpoint = start, start.checkpoint
         self._trial = trial = runtime.trial
+        self._budget = trial.budget.in_samples(trial.problem, trial.mpi_ranks)
         algorithm = ALGORITHMS[trial.algorithm.kind]
         servers = algorithm.servers(trial.algorithm.settings, fabric.size)
         self.workers = fabric.size - servers
@@ -163,6 +168,56 @@ class SegmentPlan:
         self.result = segment.run(limits, self._record, self.snapshots)
         self._has_run = True
 
+    def _is_exhausted(self, gradients: int, elapsed: float) -> bool:
+        """Return whether the trial's own budget is used up."""
+        budget, epoch = self._budget, self.runtime.problem.samples
+        limit = gradient_limit(budget, self.workers, self._trial.mean_step_batch, epoch)
+        return gradients >= limit or elapsed >= (budget.seconds or math.inf)
+
+    def _next_checkpoint_time(self) -> float:
+        elapsed = self._checkpoint.elapsed if self._checkpoint else 0.0
+        return math.nextafter(elapsed + self._trial.checkpoint_seconds, math.inf)
+
+    def _free_restored_state(self) -> None:
+        if self._checkpoint is not None:
+            self._checkpoint.arrays.clear()  # free them, although `_start` may hold it
+
+    def _export_state(self) -> Arrays:
+        """Return the arrays that the segment after a pause needs."""
+        state = self.result.state.export()
+        if self.fabric.agree(INCOMPLETE in state, any):
+            raise ConfigError(
+                f"optimizer {self._trial.optimizer.kind} would lose state at every "
+                f"pause: {OPTIMIZER_REMEDY}, or {PAUSE_REMEDY}"
+            )
+        return state
+
+    @staticmethod
+    def _copy_to_host(state: Arrays) -> Arrays:
+        """Return copies, because the next segment may reuse the arrays' memory."""
+        return {name: np.array(arrays.to_host(x)) for name, x in state.items()}
+
+    def _end_segment(
+        self, state: Arrays, end: SegmentEnd, *, trained: bool = False
+    ) -> None:
+        """Keep `state` for the segment after a pause, and free this one's vectors."""
+        self.shard.end_segment(end.origin)
+        steps = self.result.final.steps
+        self._checkpoint = Checkpoint(
+            steps,
+            end.elapsed,
+            state,
+            {},
+            np.empty(0),
+            trained=trained,
+        )
+        del self.result
+        if self.fabric.kind == "mpi":
+            gc.collect()  # reference cycles may hold the vectors
+        else:
+            self.runtime.free_unused_models(self.fabric)
+        self.fabric.reclaim()
+
     def _restore_state(self) -> CheckpointState:
         if (saved := self._checkpoint) is None:
             return CheckpointState()
@@ -207,7 +262,14 @@ class SegmentPlan:
         return snapshots
 
     def _save(self, state: Arrays, end: SegmentEnd, *, trained: bool = False) -> None:
-        """Replace the checkpoint; collective.
+        """Replace the checkpoint; collective."""
+        self._write_checkpoint(state, end, trained=trained)
+        self._publish_checkpoint()
+
+    def _write_checkpoint(
+        self, state: Arrays, end: SegmentEnd, *, trained: bool = False
+    ) -> None:
+        """Write this rank's part of the next checkpoint.
 
         It records an interruption, which only a run that resumes from it will see.
         """
@@ -231,7 +293,9 @@ class SegmentPlan:
         trace.checkpoint.write(
             folder, fabric.rank, checkpoint, trial=trial_id(self._trial), log=log
         )
-        fabric.barrier()
-        if fabric.rank == 0:
-            trace.checkpoint.publish(folder)
-        fabric.barrier()
+
+    def _publish_checkpoint(self) -> None:
+        self.fabric.barrier()
+        if self.fabric.rank == 0:
+            trace.checkpoint.publish(self.runtime.folder)
+        self.fabric.barrier()

@@ -21,7 +21,7 @@ FIRST_PREFIXED_FORMAT = 5
 """In earlier checkpoints, an algorithm's array could replace one of the optimizer."""
 
 OPTIMIZER_REMEDY = "keep only tensors, numbers, strings, lists and dicts in its state"
-PAUSE_REMEDY = "remove measure.evaluate_every and measure.checkpoint_interval"
+PAUSE_REMEDY = "set measure.evaluate_every and measure.checkpoint_interval to 0"
 
 
 class StartingPoint(Struct, frozen=True):

@@ -85,9 +85,13 @@ def spot_study() -> dict[str, Any]:
     return {name: tables[name] for name in ("problem", "optimizer")} | {
         "study": tables["study"] | {"budget": {"seconds": MPI_SECONDS}},
         "algorithm": {"kind": ["allreduce", "adpsgd"]},
-        "compute": {"mode": "emulated", "seconds": seconds * SLOWER},
+        "compute": {
+            "mode": "emulated",
+            "seconds": seconds * SLOWER,
+            "update": tables["compute"]["update"],
+        },
         "failures": spot | {"time_compression": spot["time_compression"] / SLOWER},
-        "measure": {"target": {"loss": MPI_TARGET_LOSS}},
+        "measure": {"target": {"loss": MPI_TARGET_LOSS}, "average_window": 0},
     }
 
 

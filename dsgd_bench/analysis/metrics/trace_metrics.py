@@ -391,11 +391,17 @@ def _epoch_curve(trace: "Trace") -> tuple[Curve, str]:
     return (), ""
 
 
+def may_have_paused(trace: "Trace") -> bool:
+    """Return whether a trial had to pause, or has outlasted its checkpoint interval."""
+    trial = trace.trial
+    return trial.pauses or bool((trace["elapsed"] >= trial.checkpoint_seconds).any())
+
+
 def pause_fraction(trace: "Trace") -> float:
     """Return the fraction of the workers' time that passes between steps, at pauses."""
     is_worker = _worker_mask(trace)
     total = float(np.nansum(trace["elapsed"][is_worker]))
-    if not (trace.trial.pauses and total > 0.0):
+    if not (may_have_paused(trace) and total > 0.0):
         return 0.0
     return 1.0 - float(np.nansum(trace["duration"][is_worker])) / total
 

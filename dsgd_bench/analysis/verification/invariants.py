@@ -20,6 +20,7 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.metrics import trace_metrics
 from dsgd_bench.analysis.metrics.run_record import SPANS
+from dsgd_bench.analysis.metrics.trace_metrics import may_have_paused
 from dsgd_bench.analysis.standard.marker_damage import describe_damage
 from dsgd_bench.analysis.verification import value_ranges
 from dsgd_bench.analysis.verification.results import (
@@ -285,7 +286,7 @@ def _clock_readings(context: _CheckContext) -> tuple[Floats, Floats]:
         context.trace["start"][context.is_worker],
         context.trace["duration"][context.is_worker],
     )
-    if context.trial.pauses:  # every pause moves the clock, and the last one ends it
+    if may_have_paused(context.trace):  # every pause moves the clock
         steps = context.steps.astype(np.intp)[:, None]
         last = np.take_along_axis(np.pad(durations, ((0, 0), (1, 0))), steps, axis=1)
         ends = np.nan_to_num(context.trace["elapsed"][context.is_worker])
@@ -556,7 +557,9 @@ def _check_staleness(context: _CheckContext) -> Iterator[CheckResult]:
     )
     high = context.algorithm.stale(setup)[1]
     was_stopped = (
-        context.trace.interruptions or context.segments or context.trial.pauses
+        context.trace.interruptions
+        or context.segments
+        or may_have_paused(context.trace)
     )
     if was_stopped and not context.algorithm.synchronous:
         high = inf  # no rank waits for a stopped one, so others can get ahead

@@ -11,8 +11,8 @@ from pathlib import Path
 from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
-from dsgd_bench.config import networks, read_study, sweep, tuned
-from dsgd_bench.config.cells import candidates
+from dsgd_bench.config import defaults, networks, read_study, sweep, tuned
+from dsgd_bench.config.cells import candidates, resolve
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, TraceError
@@ -350,6 +350,9 @@ def _with_relative_target(study: Study, tuner: Tuner, setup: TuningSetup) -> Stu
             f"{study.path} sweeps its problem, so no single target fits: set "
             "measure.target, or tune each problem as a separate study"
         )
+    is_tuned = tuned.SEARCH in study.tables
+    if not is_tuned and resolve.is_open(study.tables, defaults.WINDOW_KEY):
+        first = defaults.with_average_window(first)  # as the trials with the target
     fraction = tuner.options.target_at or TARGET_AT
     trial = structs.replace(
         first,

@@ -1,11 +1,14 @@
 """PyTorch optimizers and schedulers in studies."""
 
+from unittest import mock
+
 import numpy as np
 import pytest
 from msgspec import structs
 
 from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS
+from dsgd_bench.config.defaults import with_checkpoint_interval
 from dsgd_bench.config.study import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.virtual.fabric import World
@@ -19,6 +22,7 @@ from dsgd_bench.spec.trial import (
 )
 from dsgd_bench.study import plan
 from dsgd_bench.testing.harness import SAMPLES, run_rank
+from dsgd_bench.trace import checkpoint
 from dsgd_bench.trace.reader import open_trace
 from dsgd_bench.trial.run import TrialRun
 from tests.support.paths import ROOT
@@ -160,6 +164,20 @@ def test_newcomer_copies_the_state_of_optimizers_and_schedulers(study, tmp_path)
     reformed = run_with_stops(trial, tmp_path / "reformed")
     assert reformed["segment_joined"][0].tolist() == [0, 1]
     np.testing.assert_array_equal(reformed["loss"], whole["loss"])
+
+
+@pytest.mark.parametrize(("name", "pauses"), [("split", True), ("opaque", False)])
+def test_default_pauses_need_a_state_that_can_be_stored(
+    study, tmp_path, monkeypatch, name, pauses
+):
+    for module in ("spec.trial", "config.defaults"):
+        monkeypatch.setattr(f"dsgd_bench.{module}.DEFAULT_CHECKPOINT_SECONDS", 1e-9)
+    [trial] = study({"kind": f"mine.py:{name}"}).trials
+    trial = structs.replace(trial, algorithm=AlgorithmSpec("allreduce"))
+    with mock.patch.object(checkpoint, "publish", wraps=checkpoint.publish) as publish:
+        found = run_with_stops(with_checkpoint_interval(trial), tmp_path / "trial")
+    assert publish.called == pauses
+    assert found["steps_done"].tolist() == [12, 12]
 
 
 def test_workers_do_not_reform_if_the_state_cannot_be_stored(study, tmp_path):

@@ -45,6 +45,14 @@ def test_configurations_are_matched_with_their_simulation(validation_study):
         assert len(pair.measured.group.runs) == 2  # repeats of one configuration
 
 
+def test_a_pair_may_differ_in_its_rule_for_the_updates(tmp_path):
+    measured = measured_trace("sgp")
+    compute = msgspec.structs.replace(measured.trial.compute, update="added")
+    synthetic.save(measured, tmp_path / "toy")
+    synthetic.save(simulation_of(measured, compute=compute), tmp_path / "toy")
+    assert len(pairs_of(tmp_path / "toy")) == 1
+
+
 def test_staleness_distance_is_the_fraction_that_differs(validation_study):
     same, stale = pairs_of(validation_study)[:2]
     assert same.distance is None  # AllReduce-SGD has none

@@ -174,7 +174,11 @@ def test_powersgd_keeps_its_released_ids_if_the_form_is_given():
         tables = {
             "study": {"ranks": 2, "budget": {"steps": 12}},
             "problem": {"kind": "mlp"},
-            "compute": {"mode": "emulated", "seconds": 0.01},
+            "compute": {
+                "mode": "emulated",
+                "seconds": 0.01,
+                "update": "partly-included",
+            },
             "algorithm": {"kind": "powersgd", **settings},
         }
         return config.read_study(tables).trials[0]

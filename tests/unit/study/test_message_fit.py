@@ -81,17 +81,14 @@ def test_a_plug_in_problem_is_padded_only_on_request(changes, size):
 
 
 @pytest.mark.parametrize(
-    ("parameters", "changes", "profile", "rule"),
+    ("parameters", "changes", "rule"),
     [
-        (40_000, [], None, "added"),
-        (40_000, ["compute.update=partly-included"], None, "partly-included"),
-        (40_000, [], "ethernet-10", "partly-included"),  # its updates take no time
-        (2_000, [], None, "partly-included"),
+        (40_000, [], "added"),
+        (40_000, ["compute.update=partly-included"], "partly-included"),
+        (2_000, [], "added"),
     ],
 )
-def test_every_algorithm_pays_for_the_update_of_a_large_model(
-    read_sweep, parameters, changes, profile, rule
-):
+def test_every_algorithm_pays_for_its_update(read_sweep, parameters, changes, rule):
     study = read_sweep(parameters, UNDISTURBED, *changes)
-    fitted = message_fit.fit_to_model(study, profile and Cluster(profile))
+    fitted = message_fit.fit_to_model(study)
     assert {trial.compute.update for trial in fitted.trials} == {rule}

@@ -82,7 +82,7 @@ def test_a_synchronous_algorithm_has_the_same_seeds_in_every_condition():
 def test_equal_micro_batches_become_one_gradient_under_the_same_straggler():
     trial = read_trial("dasgd", "compute.accumulation=2")
     simulated = build(trial)
-    assert simulated.compute == ComputeSpec("emulated", 0.008)
+    assert simulated.compute == ComputeSpec("emulated", 0.008, update="added")
     assert simulated.problem.batch == 32
     assert (simulated.slowdown, simulated.seed) == (trial.slowdown, trial.seed)
 
@@ -91,7 +91,9 @@ def test_each_micro_batch_draws_its_random_delay():
     delays = SlowdownSpec("heavy-tailed", factor=2.0)
     trial = read_trial("dasgd", "compute.accumulation=2")
     simulated = build(structs.replace(trial, slowdown=delays))
-    assert simulated.compute == ComputeSpec("emulated", 0.004, accumulation=2)
+    assert simulated.compute == ComputeSpec(
+        "emulated", 0.004, update="added", accumulation=2
+    )
     assert (simulated.problem.batch, simulated.slowdown) == (16, delays)
 
 
