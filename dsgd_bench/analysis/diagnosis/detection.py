@@ -1,7 +1,7 @@
 """The diagnosis of one job size, from the metrics and the provenance of its runs."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Finding
@@ -10,6 +10,9 @@ from dsgd_bench.analysis.diagnosis.slow_links import diagnose_links
 from dsgd_bench.analysis.diagnosis.slow_ranks import SLOW_RANK_FACTOR, diagnose_ranks
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+
+LinkDetector = Callable[[Sequence[RunMetrics], tuple[str, ...]], Diagnosis]
+"""A diagnosis of the network, given one job's runs and the host of each rank."""
 
 
 def group_by_size(runs: Sequence[RunMetrics]) -> dict[JobSize, list[RunMetrics]]:
@@ -22,7 +25,9 @@ def group_by_size(runs: Sequence[RunMetrics]) -> dict[JobSize, list[RunMetrics]]
 
 
 def diagnose(
-    runs: Sequence[RunMetrics], rank_factor: float = SLOW_RANK_FACTOR
+    runs: Sequence[RunMetrics],
+    rank_factor: float = SLOW_RANK_FACTOR,
+    diagnose_network: LinkDetector = diagnose_links,
 ) -> Diagnosis:
     """Return the diagnosis of the runs of one job size, which may be in any order.
 
@@ -37,7 +42,10 @@ def diagnose(
     if not jobs:
         return Diagnosis()
     by_size = sorted(jobs, key=lambda hosts: len(jobs[hosts]))[::-1]
-    main, *others = (_diagnose_job(jobs[x], x, rank_factor) for x in by_size)
+    main, *others = (
+        _diagnose_job(jobs[hosts], hosts, rank_factor, diagnose_network)
+        for hosts in by_size
+    )
     if not others:
         return main
 
@@ -55,16 +63,13 @@ def diagnose(
 
 
 def _diagnose_job(
-    runs: Sequence[RunMetrics], hosts: tuple[str, ...], rank_factor: float
+    runs: Sequence[RunMetrics],
+    hosts: tuple[str, ...],
+    rank_factor: float,
+    diagnose_network: LinkDetector,
 ) -> Diagnosis:
     ranks = diagnose_ranks(runs, hosts, rank_factor)
-    if runs[0].fabric == "virtual":
-        # It loads the simulator's topologies, which only a benchmark's report needs.
-        from dsgd_bench.analysis.diagnosis import simulated_links
-
-        links = simulated_links.diagnose_simulated_links(runs, hosts)
-    else:
-        links = diagnose_links(runs, hosts)
+    links = diagnose_network(runs, hosts)
     return replace(
         links,
         findings=ranks.findings + links.findings,

@@ -107,7 +107,7 @@ def _list_gradient_seconds(run: RunMetrics) -> Values:
     """Return the usual time of a gradient on each rank that computes."""
     seconds = np.array(run.times.sample_quartiles or run.times.sample_seconds)
     is_timed = np.array(run.times.sample_seconds) > 0
-    return seconds[is_timed] * int(run.trial.factors["problem.batch"])
+    return np.asarray(seconds[is_timed] * run.trial.factors["problem.batch"])
 
 
 def _correct_times(run: RunMetrics) -> TimingMetrics:

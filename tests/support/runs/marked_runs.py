@@ -110,7 +110,7 @@ def report_of(*configs, **collected):
 
 def report_with(diagnosis, *configs):
     """Return the report on runs whose cluster has a given diagnosis."""
-    with mock.patch.object(advisor, "diagnose", return_value=diagnosis):
+    with mock.patch.object(advisor, "diagnose_benchmark", return_value=diagnosis):
         return report_of(*configs)
 
 

@@ -8,12 +8,13 @@ smaller job of the second side, such as a rerun without that node.
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from dsgd_bench.analysis.diagnosis.detection import diagnose, group_by_size
+from dsgd_bench.analysis.diagnosis.detection import group_by_size
 from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.tools.history.run_set import RunSet
+from dsgd_bench.tools.standard.diagnosis import diagnose_benchmark
 
 
 def version_of(run: RunMetrics) -> int:
@@ -93,7 +94,8 @@ def _may_exclude_hosts(run_set: RunSet, nodes: int, remaining: int) -> bool:
     """Return whether the job on `nodes` has a fault that a smaller job could avoid."""
     job = [x for x in run_set.runs if version_of(x) and x.trial.nodes == nodes]
     return remaining < nodes and any(
-        diagnose(same_size).findings for same_size in group_by_size(job).values()
+        diagnose_benchmark(same_size).findings
+        for same_size in group_by_size(job).values()
     )
 
 

@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from dsgd_bench.algorithms import BALANCED, BASELINE
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import compare_configs
-from dsgd_bench.analysis.diagnosis.detection import diagnose
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -46,6 +45,7 @@ from dsgd_bench.tools.standard.advice.rows import (
     Situation,
     is_added,
 )
+from dsgd_bench.tools.standard.diagnosis import diagnose_benchmark
 from dsgd_bench.tools.standard.hours.derivation import measure_fixed_fraction
 from dsgd_bench.tools.standard.hours.prediction import find_target
 from dsgd_bench.tools.standard.hours.targets import UNKNOWN_TARGET, Target
@@ -225,7 +225,7 @@ def diagnose_sizes(measured: ResultGrid) -> dict[JobSize, Diagnosis]:
     for situation, entries in measured.entries.items():
         for entry in entries:
             runs[situation.size] += entry.all_runs
-    return {size: diagnose(own) for size, own in runs.items()}
+    return {size: diagnose_benchmark(own) for size, own in runs.items()}
 
 
 def find_assumptions(measured: ResultGrid) -> Assumptions:

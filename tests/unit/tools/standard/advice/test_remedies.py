@@ -80,7 +80,9 @@ def test_one_node_is_a_healthy_one(monkeypatch, paces, is_swept):
     if is_swept:
         configs.append(marked_runs("allreduce", [RANK_RATE / 9] * 3, nodes=1))
     by_nodes = {1: Diagnosis(), nodes: diagnosis}
-    monkeypatch.setattr(advisor, "diagnose", lambda runs: by_nodes[runs[0].trial.nodes])
+    monkeypatch.setattr(
+        advisor, "diagnose_benchmark", lambda runs: by_nodes[runs[0].trial.nodes]
+    )
     report = report_of(*configs)
     advised = report.studies[0].main_standing.leaders[0]
     assert advised.rate == pytest.approx(RANK_RATE)

@@ -1,4 +1,7 @@
-"""Slow links and shared uplinks of a simulated network, which its settings state."""
+"""The diagnosis of a benchmark, which also covers simulated networks.
+
+Their slow links and shared uplinks follow from their settings.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
@@ -7,6 +10,7 @@ from itertools import chain, pairwise
 from math import inf
 from statistics import fmean, median
 
+from dsgd_bench.analysis.diagnosis.detection import diagnose
 from dsgd_bench.analysis.diagnosis.evidence import list_ranks
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Fault, Finding
 from dsgd_bench.analysis.diagnosis.rings import (
@@ -24,7 +28,14 @@ SAMPLED_TIMES = 32
 """Times within a trial over which a recorded bandwidth is averaged."""
 
 
-def diagnose_simulated_links(
+def diagnose_benchmark(runs: Sequence[RunMetrics]) -> Diagnosis:
+    """Return the diagnosis of the measured or the simulated runs of one job size."""
+    if any(run.fabric == "virtual" for run in runs):
+        return diagnose(runs, diagnose_network=_diagnose_simulated_links)
+    return diagnose(runs)
+
+
+def _diagnose_simulated_links(
     runs: Sequence[RunMetrics], hosts: tuple[str, ...]
 ) -> Diagnosis:
     """Return the findings and the rates of the network on which runs were simulated."""
