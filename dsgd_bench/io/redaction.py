@@ -1,4 +1,8 @@
-"""Redaction of directories, URL credentials and logins in text that is published.
+"""The rule for what may leave the user's folder: no secret, and no error message.
+
+The report's files, bundles and archives pass their settings through `redact_settings`,
+and have `ERROR_WITHHELD` in place of an error message, which can quote anything that a
+program knew. Absolute paths and logins are redacted unless the user keeps names.
 
 Every function is deterministic and idempotent, so a redacted value can be compared with
 an original by redacting both.
@@ -6,16 +10,40 @@ an original by redacting both.
 
 import hashlib
 import re
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
+
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
 
 WITHHELD = "(withheld)"
 """Placeholder for a value that is not published."""
 
-SECRET_SETTING = re.compile(
-    r"(?:^|[._-])(?:token|secret|pass(?:word|wd|phrase)|credentials?|auth|cookie|jwt"
-    r"|(?:api|access|private|license)_?key)$",
-    re.IGNORECASE,
+ERROR_WITHHELD = "the error message is not published"
+
+MIN_SECRET_NUMBER = 1000
+"""A smaller integer is published under any name, as in ``pad_token = 0``."""
+
+_SECRET_NAME = re.compile(
+    r"(?:^|_)(?:secrets?|pass(?:word|wd|phrase)s?|credentials?|api_?keys?)(?:_|$)"
+    r"|(?:(?:^|_)(?:keys?|key_id|pass|pwd|pat|auth|bearer|cookies?|jwt|login|signature)"
+    r"|token|secret|password|authorization|(?:api|access|private|license)key)_?\d*$"
 )
-"""Names of study settings whose text is a secret, such as a plug-in's ``hf_token``."""
+_FIELD_NAME = re.compile(
+    r"(?:^|_)(?:audio|class|column|data|features?|group|images?|index|inputs?|labels?"
+    r"|loss|mask|metric|outputs?|sort|split|targets?|text)_keys?$"
+)
+"""Settings whose "key" is that of a dictionary, such as ``label_key``."""
+
+_SECRET_VALUE = re.compile(
+    r"\b(?:(?:hf|gh[opsur]|github_pat)_|(?:sk|glpat|xox[abp])-)[\w-]{20}"
+    r"|\bAKIA[A-Z0-9]{16}|\bBearer \S|PRIVATE KEY-----"
+    r"|^[\w.-]+:[^\s/@]+@[\w-]+(?:[./]|:\d)"
+)
+"""Access tokens of common services, and ``user:password@host`` without a scheme."""
+
+_NAME_IN_TEXT = re.compile(r"""(?<![\w.-])(?:([\w.-]+)(?: ?=|: |["']:)|(--[\w.-]+) )""")
+"""The name of a value in a connection string, in JSON or on a command line."""
 
 _FILE_NAME = re.compile(
     r"[^/]+\.(?:py|h5|hdf5|csv|tsv|txt|dat|json|toml|np[yz]|pth?|bin|(?:lib)?svm|edges"
@@ -83,20 +111,63 @@ def redact_text(text: str, *, keep_names: bool = False) -> str:
     return _LOGIN.sub(WITHHELD, redact_paths(text))
 
 
+@lru_cache(maxsize=1024)
+def is_secret_name(name: str) -> bool:
+    """Return whether a setting, or a table that contains it, is named like a secret.
+
+    It errs towards withholding, so it does not show that a setting has no effect.
+    """
+    words = re.sub(r"(?<=[a-z])(?=[A-Z])|-", "_", name).lower()
+    for part in words.split("."):
+        if _SECRET_NAME.search(part) and not _FIELD_NAME.search(part):
+            return True
+    return False
+
+
 def redact_setting(name: str, value: str, *, keep_names: bool = False) -> str:
     """Redact the value of a study setting, which may be a secret, a URL or a path.
 
     With `keep_names`, only secrets and credentials are removed.
     """
-    if value and SECRET_SETTING.search(name):
-        return WITHHELD
     value = redact_credentials(value)
+    if value and (is_secret_name(name) or _contains_secret(value)):
+        return WITHHELD
     if keep_names:
         return value
     path = _PATH_SETTING.fullmatch(value)
     if path is None or (_URL.match(value) and not value.startswith("file:")):
         return redact_paths(value)
     return path[1] + redact_path(path[2])
+
+
+def redact_settings(value: Any, name: str = "", *, keep_names: bool = False) -> Any:
+    """Apply `redact_setting` to a value, or to all keys and values of nested tables."""
+    if isinstance(value, str):
+        return redact_setting(name, value, keep_names=keep_names)
+    if isinstance(value, Mapping):
+        table = {}
+        for key, item in value.items():
+            published = redact_settings(item, f"{name}.{key}", keep_names=keep_names)
+            table[redact_setting("", key, keep_names=keep_names)] = published
+        return table
+    if isinstance(value, list | tuple):
+        items = [redact_settings(item, name, keep_names=keep_names) for item in value]
+        return tuple(items) if isinstance(value, tuple) else items
+    if isinstance(value, int) and value >= MIN_SECRET_NUMBER and is_secret_name(name):
+        return WITHHELD
+    return value
+
+
+def withhold_error(reason: OmissionReason) -> OmissionReason:
+    """Return the reason for an omitted trial, without the error of a failed run."""
+    if reason.cause != FAILURE_CAUSE:
+        return reason
+    return OmissionReason.create(FAILURE_CAUSE, f"its run failed ({ERROR_WITHHELD})")
+
+
+def _contains_secret(text: str) -> bool:
+    names = [match[1] or match[2] for match in _NAME_IN_TEXT.finditer(text)]
+    return bool(_SECRET_VALUE.search(text)) or any(map(is_secret_name, names))
 
 
 def _short_hash(text: str) -> str:

@@ -7,6 +7,7 @@ from dsgd_bench.analysis.diagnosis.rings import select_hosts
 from dsgd_bench.analysis.metrics.disturbance import NAMED_SHARE, Disturbance
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.hostlist import locate_hosts
+from dsgd_bench.io.redaction import redact_setting
 from dsgd_bench.report.tables.renderers import BEFORE_COMMAND
 from dsgd_bench.trace import command_record
 
@@ -23,7 +24,8 @@ def check_disturbed(
             if own and own.worst_rank >= NAMED_SHARE * disturbance.worst_rank:
                 hosts |= select_hosts(run, own.workers)
         remedy = ", add --rerun-disturbed to their command."
-        if folder and (lines := command_record.list_lines(folder, ids)):
+        lines = command_record.list_lines(folder, ids) if folder else []
+        if lines and all(redact_setting("", x, keep_names=True) == x for x in lines):
             remedy = BEFORE_COMMAND + "; ".join(f"{x} --rerun-disturbed" for x in lines)
         yield (
             f"The machine was disturbed in {len(ids)} of {len(runs)} runs"

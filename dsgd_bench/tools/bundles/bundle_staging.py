@@ -158,8 +158,7 @@ class StagingFolder:
         if source.ready.exists():
             target.ready.touch()
         if source.omitted.exists():
-            reason = source.omission
-            target.omit(reason.reword(self._policy.text(str(reason))))
+            target.omit(self._policy.omission(source.omission))
         if source.error.exists():
             target.fail(self._policy.error(source.reason))
         if seeds := seed_record.read(source):

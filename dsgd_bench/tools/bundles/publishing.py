@@ -9,7 +9,6 @@ import platform
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -21,7 +20,15 @@ from dsgd_bench.host.public_variables import (
     publish_variable,
     select_tuning_variables,
 )
-from dsgd_bench.io.redaction import WITHHELD, redact_setting, redact_text
+from dsgd_bench.io.omission_reason import OmissionReason
+from dsgd_bench.io.redaction import (
+    ERROR_WITHHELD,
+    WITHHELD,
+    redact_setting,
+    redact_settings,
+    redact_text,
+    withhold_error,
+)
 from dsgd_bench.spec import source_store
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.tools.bundles.host_numbers import HostNumbers
@@ -90,8 +97,6 @@ LAUNCHER_ARGUMENTS = frozenset({
 
 LINK_PREFIX = "links.hosts."
 """Beginning of the flattened key for the link of one host, which its name follows."""
-
-ERROR_WITHHELD = "the error message is not published"
 
 _COUNT = re.compile(r"\d{1,6}")
 
@@ -169,10 +174,16 @@ class PublishingPolicy:
         """Return the published form of a failed trial's error message."""
         return self.text(message) if self.errors else ERROR_WITHHELD
 
+    def omission(self, reason: OmissionReason) -> OmissionReason:
+        """Return the published form of the reason why a trial was omitted."""
+        if not self.errors:
+            reason = withhold_error(reason)
+        return reason.reword(self.text(str(reason)))
+
     def trial(self, trial: Mapping[str, Any]) -> dict[str, Any]:
         """Return the published form of a trial, which has only hashes of its code."""
-        redact = partial(redact_setting, keep_names=self.names)
-        published: dict[str, Any] = _map_strings(dict(trial) | {"sources": {}}, redact)
+        settings = dict(trial) | {"sources": {}}
+        published: dict[str, Any] = redact_settings(settings, keep_names=self.names)
         for digest, source in trial.get("sources", {}).items():
             published["sources"][digest] = self._plugin(source)
         if env := trial.get("env"):
@@ -187,7 +198,7 @@ class PublishingPolicy:
             source = PluginSource(source.place, source.text, source.imports and imports)
         return _map_strings(
             msgspec.to_builtins(source),
-            lambda _, text: redact_setting("", text, keep_names=self.names),
+            lambda text: redact_setting("", text, keep_names=self.names),
         )
 
     def provenance(self, provenance: Mapping[str, Any]) -> dict[str, Any]:
@@ -195,7 +206,7 @@ class PublishingPolicy:
         published = _select(self.with_hosts(provenance), self._provenance_keys)
         if isinstance(variables := provenance.get("environment"), Mapping):
             published["environment"] = select_tuning_variables(variables)
-        return dict(_map_strings(published, lambda _, text: self.text(text)))
+        return dict(_map_strings(published, self.text))
 
     def with_hosts(self, provenance: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return a provenance with the published names of its hosts."""
@@ -211,7 +222,7 @@ class PublishingPolicy:
     def machine(self, machine: Mapping[str, Any]) -> dict[str, Any]:
         """Return the published form of a machine file, which remains valid."""
         published = _select(machine, self._machine_keys)
-        published = _map_strings(published, lambda _, text: self.text(text))
+        published = _map_strings(published, self.text)
         if "links" in published and not self.names:
             published["links"] = self.hosts.rename_links(published["links"])
         if "slurm" in published:
@@ -312,17 +323,14 @@ def _select(
     return selected
 
 
-def _map_strings(value: Any, redact: Callable[[str, str], str], key: str = "") -> Any:
-    """Apply ``redact(key, text)`` to every string of a JSON value, including keys."""
+def _map_strings(value: Any, redact: Callable[[str], str]) -> Any:
+    """Apply `redact` to every string of a JSON value, including keys."""
     if isinstance(value, str):
-        return redact(key, value)
+        return redact(value)
     if isinstance(value, Mapping):
-        return {
-            redact("", name): _map_strings(item, redact, name)
-            for name, item in value.items()
-        }
+        return {redact(key): _map_strings(item, redact) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_map_strings(item, redact, key) for item in value]
+        return [_map_strings(item, redact) for item in value]
     return value
 
 

@@ -337,7 +337,7 @@ def _records(
         for other, text in run_set.omitted.get(run.trial.id, ()):
             reason = OmissionReason.read(text)
             if not other.repeat and reason.cause != PILOT_CAUSE:
-                stored = reason.reword(policy.text(str(reason))).serialize()
+                stored = policy.omission(reason).serialize()
                 omitted.append((policy.trial(json.loads(other.to_json())), stored))
         record = {
             "id": run.trial.id,
