@@ -1,8 +1,7 @@
 """The diagnosis of an ordinary study, whose trials were not designed for one.
 
 Unlike a benchmark's, they may have tiny gradients, several models or a slowdown in
-every run. Measurements that the study's own settings could explain are ignored. A
-simulation has no faults other than those that its settings state.
+every run. Measurements that the study's own settings could explain are ignored.
 """
 
 from collections import Counter
@@ -30,9 +29,8 @@ MIN_GRADIENT_SECONDS = 2e-3
 
 
 def diagnose_study(runs: Sequence[RunMetrics]) -> dict[JobSize, Diagnosis]:
-    """Return the diagnosis of each measured job size; nothing if none has a finding."""
-    by_size = group_by_size([run for run in runs if run.fabric != "virtual"])
-    diagnoses = {size: _diagnose_size(own) for size, own in by_size.items()}
+    """Return the diagnosis of each job size on MPI; nothing if none has a finding."""
+    diagnoses = {size: _diagnose_size(own) for size, own in group_by_size(runs).items()}
     return diagnoses if any(x.findings for x in diagnoses.values()) else {}
 
 

@@ -64,7 +64,7 @@ def test_a_finding_reaches_the_terminal_the_page_and_the_summary(fault, sentence
 def test_a_healthy_or_simulated_study_has_no_diagnosis():
     assert diagnose_study(create_runs()) == {}
     runs = [replace(run, fabric="virtual") for run in create_runs(paces={1: 3})]
-    assert diagnose_study(runs) == {}
+    assert StudyReport.of(CollectedTrials(Path("mine"), rows=runs)).diagnoses == {}
 
 
 @pytest.mark.parametrize(
