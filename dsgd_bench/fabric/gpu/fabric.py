@@ -40,7 +40,6 @@ from dsgd_bench.fabric.all_reduce_methods import PROVENANCE_KEY
 from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
 from dsgd_bench.fabric.gpu import crash_notice, ipc_fallback
 from dsgd_bench.fabric.gpu.ipc_self_test import TEST_ELEMENTS, IpcSelfTest
-from dsgd_bench.fabric.gpu.ipc_window import IpcWindow
 from dsgd_bench.fabric.gpu.nccl_collectives import NcclCollectives
 from dsgd_bench.fabric.gpu.nccl_setup import (
     MPI_REQUESTED,
@@ -54,6 +53,7 @@ from dsgd_bench.fabric.gpu.staging import (
     StagedMessages,
     time_chunks,
 )
+from dsgd_bench.fabric.gpu.window import GpuWindow
 from dsgd_bench.fabric.mpi import job_cache
 from dsgd_bench.fabric.wrapped import WrappedFabric
 
@@ -326,7 +326,7 @@ class GpuFabric(WrappedFabric):
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
         if self.transport.windows == "ipc":
-            return IpcWindow(self._fabric, length, like.dtype)
+            return GpuWindow(self._fabric, length, like.dtype)
         on_host = np.empty(0, like.dtype)
         return MappedWindow(self._fabric.vectors(length, on_host), self._staging_timer)
 

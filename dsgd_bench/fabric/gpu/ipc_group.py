@@ -7,7 +7,7 @@ from numpy.typing import DTypeLike
 
 from dsgd_bench.arrays import Array, Device, Scratch, cuda
 from dsgd_bench.arrays.mixing import weighted_sum
-from dsgd_bench.fabric.gpu.ipc_window import IpcWindow
+from dsgd_bench.fabric.gpu.window import GpuWindow
 from dsgd_bench.fabric.mpi.node_memory import NodeBarrier
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class IpcGroupVectors:
         self, fabric: "MpiFabric", gpu: Device, length: int, dtype: DTypeLike
     ) -> None:
         self._is_leader = fabric.rank == LEADER
-        self._window = IpcWindow(fabric, length, dtype)
+        self._window = GpuWindow(fabric, length, dtype)
         self._barrier = NodeBarrier(fabric.comm, fabric.until)
         self.model = gpu.put(np.zeros(0 if self._is_leader else length, dtype))
         self.gradient: Array = self._window.local

@@ -1,4 +1,4 @@
-"""RMA windows in GPU memory, shared between the ranks of one host through CUDA IPC.
+"""The RMA window in GPU memory, which the ranks of a host share through CUDA IPC.
 
 Transfers are GPU copies and accumulation is atomic per element; the target process is
 not involved. Control words such as locks and versions remain in MPI windows.
@@ -14,61 +14,61 @@ from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.fabric.base import Fabric
 
 
-class IpcWindow:
-    """`base.VectorWindow` in GPU memory.
+class GpuWindow:
+    """`base.VectorWindow` in GPU memory; the constructor is collective.
 
     Operations are enqueued on the calling thread's stream. Other threads and ranks may
     read their results only after `flush` or `sync` has synchronized that stream.
 
     Parameters
     ----------
-    fabric : Fabric
-        A fabric whose ranks are all on one host.
     length : int
-        Number of elements per rank, initialized to zero.
-    dtype : dtype
-        ``float32`` or ``float64``.
+        Number of elements on this rank, initialized to zero. Ranks may differ.
+
+    Attributes
+    ----------
+    memory, local : array of shape (length,)
+        This rank's vector. It is a whole allocation outside CuPy's pool, as CUDA IPC
+        and the registration with an MPI window require.
     """
 
     def __init__(self, fabric: Fabric, length: int, dtype: DTypeLike) -> None:
         self._fabric = fabric
         self._allocation = memory.IpcVector(length, dtype)
-        handles = fabric.gather((self._allocation.handle, length))
+        self.memory: NDArray[Any] = self._allocation.vector
+        self.local = self.memory
+        hosts, handles = (
+            fabric.nodes(),
+            fabric.gather((self._allocation.handle, length)),
+        )
         self._peer_mappings = {
             rank: memory.PeerIpcVector(handle, peer_length, dtype)
             for rank, (handle, peer_length) in enumerate(handles)
-            if rank != fabric.rank
+            if rank != fabric.rank and hosts[rank] == hosts[fabric.rank]
         }
-        self.memory: NDArray[Any] = self._allocation.vector
-        self.local: NDArray[Any] = self._allocation.vector
+        self._mapped = {rank: peer.vector for rank, peer in self._peer_mappings.items()}
+        self._mapped[fabric.rank] = self.memory
         self._scratch = Scratch(self.memory)
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
-        """Return the mapped vector of `rank`, which kernels can access directly."""
-        return self._vector(rank)
+        """Return the vector of `rank`, for kernels to access, if it is on this host."""
+        return self._mapped.get(rank)
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        cuda.start_copy(self._vector(rank)[part], out)
+        cuda.start_copy(self._mapped[rank][part], out)
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
         self.get(rank, part, out)
         return cuda.finish
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        cuda.start_copy(values, self._vector(rank)[part])
+        cuda.start_copy(values, self._mapped[rank][part])
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         self.get(rank, part, out)
 
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        accumulate(1.0, values, self._vector(rank)[part], self._scratch)
-
-    def _vector(self, rank: int) -> NDArray[Any]:
-        return (
-            self.memory
-            if rank == self._fabric.rank
-            else self._peer_mappings[rank].vector
-        )
+        accumulate(1.0, values, self._mapped[rank][part], self._scratch)
 
     def flush(self, rank: int) -> None:  # noqa: ARG002 (one stream serves all targets)
         cuda.finish()
@@ -80,6 +80,7 @@ class IpcWindow:
         """Unmap the other ranks' memory, then free the local memory; collective."""
         cuda.finish()
         self._fabric.barrier()
+        self._mapped.clear()
         for mapping in self._peer_mappings.values():
             mapping.close()
         self._fabric.barrier()
