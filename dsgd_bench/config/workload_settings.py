@@ -1,7 +1,7 @@
-"""The optimizer and the batch of a `Workload`, as defaults of the study that trains it.
+"""The user's job in a `Workload`, as defaults of the study that trains it.
 
-They are written into the study's tables, so its trials are those of ``--optimizer`` and
-``--batch``. The standard benchmark takes the optimizer for its advice.
+They are written into the study's tables, so its trials are those of the corresponding
+options and keys. The standard benchmark takes the optimizer for its advice.
 """
 
 from collections.abc import Callable, Sequence
@@ -25,6 +25,9 @@ ADVISED_OPTIMIZERS = {
     ),
 }
 """A workload's optimizer -> the standard benchmark's name for it."""
+
+JOB_KEYS = ("compute", "accumulation"), ("compute", "precision"), ("optimizer", "clip")
+"""The study's table and key for the fields of a workload that have the same names."""
 
 
 def apply(
@@ -62,21 +65,20 @@ def apply(
     keeps_optimizer = is_shipped and not (is_sweep or SIZE in tables)
     needs_optimizer = not (keeps_optimizer or _has_optimizer(tables))
 
-    problems, built, optimizers = [], list[Trial](), set[str]()
+    problems, built, jobs = [], list[Trial](), list[WorkloadSettings]()
     for entry in entries:
         problems.append(entry)
         if not names_workload(entry):
             continue
         needs_batch = has_foreign_batch or "batch" not in entry
-        if not (needs_batch or needs_optimizer):
-            continue
+        is_required = is_sweep and (needs_batch or needs_optimizer)
         trials = list_trials(entry)
-        found = [_read_settings(trial, is_required=is_sweep) for trial in trials]
+        found = [_read_settings(trial, is_required=is_required) for trial in trials]
         built += trials
-        optimizers.update(settings.optimizer for settings in found)
+        jobs += found
         if not needs_batch:
             continue
-        if batch := _choose_common({settings.batch for settings in found}, "batch"):
+        if batch := _choose_common(found, "batch", "--batch"):
             problems[-1] = entry | {"batch": batch}
         elif is_sweep:
             raise ConfigError(
@@ -86,8 +88,15 @@ def apply(
             )
 
     tables = tables | {"problem": problems if problems[1:] else problems[0]}
-    if needs_optimizer and (optimizer := _choose_common(optimizers, "optimizer")):
-        tables = _with_optimizer(tables, optimizer, built[0])
+    if needs_optimizer and (kind := _choose_common(jobs, "optimizer", "--optimizer")):
+        tables = _with_optimizer(tables, kind, built[0])
+    tables = _with_job(tables, jobs)
+    # The reference of a shipped sweep is not a value that the user wrote.
+    own_head = (overrides if is_shipped else tables).get("study", {})
+    if is_sweep and "reference_ranks" not in own_head:
+        remedy = "--set study.reference_ranks=N"
+        if ranks := _choose_common(jobs, "ranks", remedy):
+            tables = sweep.merge(tables, {"study": {"reference_ranks": ranks}})
     return loaded_modules.pin_loaded_modules(tables, built, are_built=True)
 
 
@@ -101,6 +110,10 @@ def names_workload(problem: Any) -> bool:
 
 def _has_optimizer(tables: Table) -> bool:
     name, key = (BENCHMARK, "optimizer") if SIZE in tables else ("optimizer", "kind")
+    return _has_key(tables, name, key)
+
+
+def _has_key(tables: Table, name: str, key: str) -> bool:
     entries = as_list(tables.get(name, {}))
     return all(not isinstance(entry, dict) or key in entry for entry in entries)
 
@@ -114,12 +127,34 @@ def _read_settings(trial: Trial, *, is_required: bool) -> WorkloadSettings:
         return WorkloadSettings()  # building the problem for its use reports the error
 
 
-def _choose_common(values: set[Any], name: str) -> Any:
+def _choose_common(jobs: Sequence[WorkloadSettings], field: str, option: str) -> Any:
+    values = {getattr(job, field) for job in jobs}
     if len(values) > 1:
         raise ConfigError(
-            f"the study's workloads differ in their {name}: choose one with --{name}"
+            f"the study's workloads differ in their {field}: choose one with {option}"
         )
-    return next(iter(values))
+    return next(iter(values), None)
+
+
+def _with_job(tables: Table, jobs: Sequence[WorkloadSettings]) -> Table:
+    """Add the workloads' accumulation, precision and clipping where none is written."""
+    for name, key in () if SIZE in tables else JOB_KEYS:
+        if _has_key(tables, name, key):
+            continue
+        value = _choose_common(jobs, key, f"--set {name}.{key}=VALUE")
+        if value in (None, getattr(WorkloadSettings(), key)):
+            continue
+        tables = _with_defaults(tables, name, {key: value})
+        if key == "accumulation" and "forms" in tables:
+            tables = _with_defaults(tables, "forms", {"multiplies": True})
+    return tables
+
+
+def _with_defaults(tables: Table, name: str, defaults: Table) -> Table:
+    entries = []
+    for entry in as_list(tables.get(name, {})):
+        entries.append(defaults | entry if isinstance(entry, dict) else entry)
+    return tables | {name: entries if entries[1:] else entries[0]}
 
 
 def _with_optimizer(tables: Table, optimizer: str, trial: Trial) -> Table:
@@ -130,5 +165,4 @@ def _with_optimizer(tables: Table, optimizer: str, trial: Trial) -> Table:
         return merged
     folder = Path(loader.location_of(trial.problem.settings["workload"])).parent
     default = pin_references({"kind": optimizer}, folder, ("optimizer",))
-    entries = [default | entry for entry in as_list(tables.get("optimizer", {}))]
-    return tables | {"optimizer": entries if entries[1:] else entries[0]}
+    return _with_defaults(tables, "optimizer", default)

@@ -64,10 +64,21 @@ class MetricInfo:
 
 @dataclass(frozen=True)
 class WorkloadSettings:
-    """The optimizer and the batch that a `Workload` gives; by default neither."""
+    """The user's job, as a `Workload` describes it; 0 and "" stand for unknown values.
+
+    With an optimizer instance, `optimizer` is ``workload``, `lr` is the highest peak
+    rate of its groups, and `recipe` is its `OptimizerRecipe`.
+    """
 
     optimizer: str = ""
     batch: int = 0
+    accumulation: int = 1
+    precision: str = ""
+    clip: float = 0.0
+    lr: float = 0.0
+    steps: int = 0
+    ranks: int = 0
+    recipe: Any = None
 
 
 ACCURACY = MetricInfo("accuracy", higher_is_better=True)

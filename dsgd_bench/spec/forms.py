@@ -53,6 +53,9 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         those that probes predict to be within 1.15 of the best of their side.
     always : tuple of str
         The algorithms that `contenders` never omits. ``--add`` lists its own.
+    multiplies : bool
+        Whether `accumulation` lists multiples of ``compute.accumulation``, which
+        otherwise rules out other values. A workload that accumulates sets it.
     """
 
     accumulation: Annotated[
@@ -66,6 +69,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     plain: Literal["none", "slowdowns", "all"] = "none"
     contenders: bool | None = None
     always: tuple[str, ...] = ()
+    multiplies: bool = False
 
 
 class LargeMessagesSpec(Struct, frozen=True, forbid_unknown_fields=True):

@@ -20,6 +20,7 @@ from dsgd_bench.problems.datafiles.settings import is_regression
 from dsgd_bench.spec import communication, own_batch
 from dsgd_bench.spec.cell import CellSpec
 from dsgd_bench.spec.trial import (
+    WORKLOAD_OPTIMIZER,
     AlgorithmSpec,
     BudgetSpec,
     ComputeSpec,
@@ -268,6 +269,9 @@ def _choose_first_optimizer(example: Trial, study: Study) -> OptimizerSpec:
     parameter = _read_parameters(optimizer.kind).get("lr")
     if parameter and isinstance(parameter.default, float) and parameter.default > 0:
         lr = parameter.default  # the user's function knows the model
+    if optimizer.kind == WORKLOAD_OPTIMIZER:
+        job = extras_of(problem_cache.outline_problem(example)).workload_settings
+        lr = job.lr or lr
     optimizer = structs.replace(optimizer, lr=lr, reference_batch=0)
     if optimizer.kind == "sgd" and not _writes_momentum(study):
         return structs.replace(optimizer, momentum=SGD_MOMENTUM, nesterov=True)

@@ -34,6 +34,7 @@ class ProblemOutline(ProblemExtras):
         self.updates_buffers = problem.updates_buffers
         self.has_sparse_gradients = problem.has_sparse_gradients
         self.sums_loss = problem.sums_loss
+        self.workload_settings = problem.workload_settings
 
 
 @dataclass(frozen=True)

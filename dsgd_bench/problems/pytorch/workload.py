@@ -26,9 +26,10 @@ class Workload:
     ----------
     model : torch.nn.Module
         The initialized model, on the CPU.
-    train : torch.utils.data.Dataset
-        Training samples, read by index when a batch needs them.
-    validation : torch.utils.data.Dataset, optional
+    train : Dataset or DataLoader
+        Training samples, read by index when a batch needs them. A loader also gives
+        `batch` and `collate`, unless they are set.
+    validation : Dataset or DataLoader, optional
         Samples for the validation loss and the metric.
     loss : callable, optional
         ``loss(output, target)`` returns the mean loss of a batch as a scalar tensor.
@@ -48,17 +49,29 @@ class Workload:
         Maximum number of samples in a batch during evaluation.
     labels : array_like, optional
         Integer class of each training sample, for non-IID sharding.
-    optimizer : str, optional
-        The optimizer with which you train: ``"adamw"``, ``"adam"``, ``"sgd"``, a class
-        such as ``"torch.optim.RMSprop"``, or ``"FILE:NAME"``. ``--optimizer`` and a
-        study's ``optimizer.kind`` override it. The default is SGD. A sweep tunes the
-        learning rate; the other keys of ``[optimizer]`` set weight decay and clipping.
+    optimizer : Optimizer, list of Optimizer, or str, optional
+        Your optimizer, before its first step. Trials use its class, groups and options.
+        A sweep tunes the highest peak rate, and the groups keep their ratios to it. A
+        name is also accepted: ``"adamw"``, ``"adam"``, ``"sgd"``, a class such as
+        ``"torch.optim.RMSprop"``, or ``"FILE:NAME"``. The default is SGD.
     batch : int, optional
-        Samples of one rank in one pass. ``--batch`` and a study's ``problem.batch``
-        override it. A sweep needs one of the three.
+        Samples of one rank in one pass. A sweep needs it, or else ``--batch``.
+    accumulation : int
+        Batches of one rank in one step of your job. A sweep also tries multiples.
+    precision : str, optional
+        ``"bfloat16"`` for autocast, ``"tf32"`` or ``"float32"``.
+    clip : float
+        Norm to which you clip the gradients; 0 if you do not.
+    steps : int, optional
+        Optimizer steps of your whole training, to which the advice refers.
+    ranks : int, optional
+        Number of ranks of your job, for which its learning rate holds.
 
     Notes
     -----
+    Command-line options and the keys of a study override `optimizer`, `batch`,
+    `accumulation`, `precision` and `clip`.
+
     A trial differs from a plain training loop in these ways:
 
     - The reported loss is that of a snapshot in evaluation mode, not the running loss
@@ -105,5 +118,10 @@ class Workload:
     higher_is_better: bool = True
     evaluation_batch: int = 32
     labels: Any = None
-    optimizer: str | None = None
+    optimizer: Any = None
     batch: int | None = None
+    accumulation: int = 1
+    precision: str | None = None
+    clip: float | None = 0.0
+    steps: int | None = None
+    ranks: int | None = None

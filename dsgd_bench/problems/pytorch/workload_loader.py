@@ -1,27 +1,34 @@
 """Construction and validation of the `Workload` in the ``workload`` setting."""
 
 import inspect
+import math
 import weakref
 from collections.abc import Mapping
 from dataclasses import fields, replace
+from numbers import Real
 from typing import Any, cast
 
 import numpy as np
 import torch
-from torch.utils.data import DataLoader, IterableDataset
+from torch.utils.data import IterableDataset
 
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.base import WorkloadSettings
 from dsgd_bench.problems.pytorch.arguments import WORKLOAD_ARGUMENTS, find_workload
+from dsgd_bench.problems.pytorch.data_loaders import unpack_loaders
 from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
 from dsgd_bench.problems.pytorch.meta_tensors import reject_meta_tensors
+from dsgd_bench.problems.pytorch.optimizer_recipe import OptimizerRecipe, read_recipe
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.spec.schema import did_you_mean
-from dsgd_bench.spec.trial import BUILT_IN_OPTIMIZERS
+from dsgd_bench.spec.trial import BUILT_IN_OPTIMIZERS, WORKLOAD_OPTIMIZER
 
 FIELDS = tuple(field.name for field in fields(Workload))
 
 MAX_METRIC_NAME_CHARS = 40
+
+PRECISIONS = ("bfloat16", "tf32", "float32")
 
 _models_in_use: weakref.WeakSet[torch.nn.Module] = weakref.WeakSet()
 """Models of earlier trials in this process, which no longer have their first values."""
@@ -47,18 +54,44 @@ def build_workload(
     seed_generators(seed)
     with loader.building(name), code.running(lambda: "building the workload"):
         workload = _as_workload(function(**arguments, **passed), code)
+    return normalize_workload(workload, name, code), code
+
+
+def normalize_workload(workload: Workload, name: str, code: UserCode) -> Workload:
+    """Validate a workload; return it with datasets, and a recipe for an optimizer."""
     _check_model(workload.model, name, code)
+    workload = unpack_loaders(workload, code)
     _check_dataset(workload.train, "train", code)
     if workload.validation is not None:
         _check_dataset(workload.validation, "validation", code)
     _check_options(workload, code)
-    labels, metric_name = _checked_labels(workload, code), _metric_name(workload)
-    workload = replace(workload, labels=labels, metric_name=metric_name)
-    optimizer, batch = (
-        _checked_optimizer(workload, code),
-        _checked_batch(workload, code),
+    return replace(
+        workload,
+        labels=_checked_labels(workload, code),
+        metric_name=_metric_name(workload),
+        optimizer=_checked_optimizer(workload, code),
+        batch=_checked_count(workload, "batch", code),
+        accumulation=_checked_count(workload, "accumulation", code) or 1,
+        steps=_checked_count(workload, "steps", code),
+        ranks=_checked_count(workload, "ranks", code),
     )
-    return replace(workload, optimizer=optimizer, batch=batch), code
+
+
+def read_settings(workload: Workload) -> WorkloadSettings:
+    """Return the description of the user's job in a normalized workload."""
+    optimizer = workload.optimizer
+    recipe = optimizer if isinstance(optimizer, OptimizerRecipe) else None
+    return WorkloadSettings(
+        optimizer=WORKLOAD_OPTIMIZER if recipe else optimizer or "",
+        batch=workload.batch or 0,
+        accumulation=workload.accumulation,
+        precision=workload.precision or "",
+        clip=float(workload.clip or 0),
+        lr=recipe.lr if recipe else 0.0,
+        steps=workload.steps or 0,
+        ranks=workload.ranks or 0,
+        recipe=recipe,
+    )
 
 
 def _as_workload(result: Any, code: UserCode) -> Workload:
@@ -96,12 +129,6 @@ def _check_model(model: Any, name: str, code: UserCode) -> None:
 
 
 def _check_dataset(dataset: Any, part: str, code: UserCode) -> None:
-    if isinstance(dataset, DataLoader):
-        raise code.error(
-            f"returns a DataLoader as {part}",
-            "give its dataset, its collate_fn as collate and its batch_size as batch; "
-            "the study sets the order",
-        )
     indexable = hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")
     if isinstance(dataset, IterableDataset):
         raise code.error(
@@ -141,7 +168,17 @@ def _check_options(workload: Workload, code: UserCode) -> None:
     if workload.metric is not None and workload.validation is None:
         raise code.error("has a metric but no validation set", "add validation")
     size, name = workload.evaluation_batch, cast(object, workload.metric_name)
+    clip: Any = workload.clip or 0
+    is_norm = (
+        isinstance(clip, Real) and clip is not True and 0 <= float(clip) < math.inf
+    )
     for key, valid, remedy in (
+        ("clip", is_norm, "the largest norm of a gradient, or 0"),
+        (
+            "precision",
+            workload.precision in (None, *PRECISIONS),
+            '"bfloat16", which also stands in for float16, "tf32" or "float32"',
+        ),
         ("evaluation_batch", type(size) is int and size > 0, "a positive integer"),
         ("higher_is_better", type(workload.higher_is_better) is bool, "True or False"),
         (
@@ -169,10 +206,13 @@ def _checked_labels(workload: Workload, code: UserCode) -> Any:
     return labels.astype(np.int64)
 
 
-def _checked_optimizer(workload: Workload, code: UserCode) -> str | None:
-    name = cast(object, workload.optimizer)
-    if name is None:
-        return None
+def _checked_optimizer(workload: Workload, code: UserCode) -> Any:
+    name = workload.optimizer
+    if name is None or isinstance(name, OptimizerRecipe):
+        return name
+    instances = name if isinstance(name, list | tuple) and name else [name]
+    if all(isinstance(instance, torch.optim.Optimizer) for instance in instances):
+        return read_recipe(instances, workload.model, code)
     if isinstance(name, str) and name.strip().lower() in BUILT_IN_OPTIMIZERS:
         return name.strip().lower()
     if isinstance(name, str) and "." in name:
@@ -180,17 +220,17 @@ def _checked_optimizer(workload: Workload, code: UserCode) -> str | None:
     shown = f"{name!r:.60}" if isinstance(name, str) else _describe(name)
     raise code.error(
         f"has {shown} as optimizer",
-        'give a name: "adamw", "adam", "sgd", "torch.optim.NAME" or "FILE:NAME"',
+        'give an instance, "adamw", "adam", "sgd", "torch.optim.NAME" or "FILE:NAME"',
     )
 
 
-def _checked_batch(workload: Workload, code: UserCode) -> int | None:
-    batch = cast(object, workload.batch)
-    if batch is None:
+def _checked_count(workload: Workload, key: str, code: UserCode) -> int | None:
+    count = getattr(workload, key)
+    if count is None:
         return None
-    if isinstance(batch, bool) or not isinstance(batch, int | np.integer) or batch < 1:
-        raise code.error(f"has batch = {batch!r:.60}", "give a positive integer")
-    return int(batch)
+    if isinstance(count, bool) or not isinstance(count, int | np.integer) or count < 1:
+        raise code.error(f"has {key} = {count!r:.60}", "give a positive integer")
+    return int(count)
 
 
 def _metric_name(workload: Workload) -> str:

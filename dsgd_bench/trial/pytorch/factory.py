@@ -20,9 +20,10 @@ from dsgd_bench.config.rate_scaling import DECAY_FACTOR, MUON, MUON_DEFAULTS
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems import Problem
+from dsgd_bench.problems.base import extras_of
 from dsgd_bench.problems.pytorch.memory import as_tensor
 from dsgd_bench.spec import schema
-from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec
+from dsgd_bench.spec.trial import WORKLOAD_OPTIMIZER, OptimizerSpec, ScheduleSpec
 from dsgd_bench.spec.tuning import Family
 
 Parameters = dict[str, torch.nn.Parameter]
@@ -65,7 +66,7 @@ def build_optimizers(
     ConfigError
         If the class or function does not exist, rejects its options, or fails.
     """
-    build = _find(spec.kind, torch.optim, Optimizer, "optimizer")
+    build = _find_optimizer(spec.kind, problem)
     options = dict(spec.options)
     decay_factor = options.pop(DECAY_FACTOR, 1)
     options = _checked_options(build, options, "optimizer") | {"lr": spec.lr}
@@ -162,6 +163,18 @@ def build_scheduler(spec: ScheduleSpec, optimizer: Optimizer) -> Any:
             "models are evaluated only after training"
         ) from None
     return scheduler
+
+
+def _find_optimizer(kind: str, problem: Problem) -> Callable[..., Any]:
+    if kind != WORKLOAD_OPTIMIZER:
+        return _find(kind, torch.optim, Optimizer, "optimizer")
+    recipe: Callable[..., Any] | None = extras_of(problem).workload_settings.recipe
+    if recipe is None:
+        raise ConfigError(
+            "optimizer.kind is workload, but the problem has no optimizer instance: "
+            "give one as Workload(..., optimizer=optimizer), or choose another kind"
+        )
+    return recipe
 
 
 def _find(kind: str, module: Any, base: type, table: str) -> Callable[..., Any]:

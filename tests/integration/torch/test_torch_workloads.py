@@ -118,7 +118,7 @@ FORMS = {
     "broken batches": lambda: dict(train=BrokenBatches(800)),
     "empty": lambda: dict(train=[]),
     "stream": lambda: dict(train=Stream()),
-    "loader": lambda: dict(train=DataLoader(Line(64))),
+    "loader": lambda: dict(train=DataLoader(Line(64), sampler=range(9))),
     "ragged": lambda: dict(train=[(torch.ones(n + 1), 0) for n in range(64)]),
     "class": lambda: dict(model=nn.Linear),
     "narrow": lambda: dict(model=nn.Linear(2, 1)),
@@ -307,7 +307,7 @@ def test_a_module_trains_on_regression_targets(source, tmp_path):
     [
         ("empty", "returns an empty dataset as train"),
         ("stream", "IterableDataset as train.*map-style"),
-        ("loader", "DataLoader as train: give its dataset"),
+        ("loader", "loader with a range as train.*a Subset of it"),
         ("ragged", "collating the train samples 0, 1, .*give a collate function"),
         ("class", "the class Linear as model"),
         ("narrow", r"calling model\(float32\[96, 3\]\)"),
