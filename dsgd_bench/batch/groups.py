@@ -5,9 +5,9 @@ sequence, in the study's shuffled order.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dsgd_bench.batch.slurm.gpus import count_per_node
 from dsgd_bench.errors import ConfigError
@@ -35,6 +35,8 @@ class Submission:
     reservation : str
         If a job of the same command submits these jobs, the key under which the
         command has kept its place in the record of commands.
+    machine_changes : dict
+        The keys of the machine file that options have changed, for the jobs' copies.
     """
 
     study: Study
@@ -45,6 +47,7 @@ class Submission:
     line: str = ""
     options: tuple[str, ...] = ()
     reservation: str = ""
+    machine_changes: dict[str, Any] = field(default_factory=dict)
 
     @property
     def confirms(self) -> bool:

@@ -1,19 +1,12 @@
 """Arguments and help layout that several commands share."""
 
 import argparse
-import json
-import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
-from dsgd_bench.io.trial_folder import TRACE
-from dsgd_bench.spec import argument_types
-
-if TYPE_CHECKING:
-    pass
 
 Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 """The argparse object to which subcommands are added."""
@@ -46,84 +39,6 @@ def format_section(title: str, summaries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *lines])
 
 
-class _NodesAction(argparse.Action):
-    """The ``--nodes`` option, which is short for ``--set study.nodes=...``."""
-
-    def __call__(
-        self,
-        parser: argparse.ArgumentParser,  # noqa: ARG002
-        namespace: argparse.Namespace,
-        values: str | Sequence[Any] | None,
-        option_string: str | None = None,  # noqa: ARG002
-    ) -> None:
-        namespace.nodes = [*(namespace.nodes or ()), *(values or ())]
-        namespace.set = [*namespace.set, f"study.nodes={namespace.nodes}"]
-
-
-class _SizeAction(argparse.Action):
-    """The ``--size`` option, which is short for ``--set benchmark.size=...``."""
-
-    def __call__(
-        self,
-        parser: argparse.ArgumentParser,  # noqa: ARG002
-        namespace: argparse.Namespace,
-        values: str | Sequence[Any] | None,
-        option_string: str | None = None,  # noqa: ARG002
-    ) -> None:
-        namespace.size = values
-        namespace.set = [*namespace.set, f"benchmark.size={json.dumps(values)}"]
-
-
-def add_study_arguments(
-    command: argparse.ArgumentParser,
-    description: str = "study file, or the name of a shipped study, such as sweep",
-    *,
-    nodes_of: Literal["job", "machine", "network"] = "job",
-) -> None:
-    """Add the study argument and the options that change the study.
-
-    `nodes_of` says whose nodes give a study its size: those of the enclosing job (or of
-    this host), of the machine file, or of the simulated network.
-    """
-    command.set_defaults(
-        nodes_of=nodes_of,
-        rank_nodes=(),
-        gather_gpus=tuple,
-        gather_places=tuple,
-        fitted_sizes=(),
-        shorthands={},
-        node_gpus=None,
-        node_bandwidth=None,
-    )
-    command.add_argument(
-        "study",
-        type=Path,
-        help=f"{description}; or the {TRACE} of a trial, to repeat that trial",
-    )
-    command.add_argument(
-        "--set",
-        action="append",
-        default=[],
-        metavar="KEY=VALUE",
-        help="override one key of the study, such as study.ranks=8; repeatable "
-        "(default: no overrides)",
-    )
-    command.add_argument(
-        "--nodes",
-        type=argument_types.parse_node_counts,
-        action=_NodesAction,
-        metavar="N,N,...",
-        help="run on each of these numbers of nodes (default: the sizes of the study)",
-    )
-    command.add_argument(
-        "--size",
-        action=_SizeAction,
-        metavar="NAME",
-        help="model of the study sweep (small or large) or standard (small, medium or "
-        "large) (default: small for sweep, medium for standard)",
-    )
-
-
 def add_report_settings_option(command: argparse.ArgumentParser) -> None:
     """Add ``--set`` to a command that reads stored results."""
     command.add_argument(
@@ -146,30 +61,6 @@ def add_results_option(command: argparse.ArgumentParser) -> None:
     )
 
 
-def add_rerun_disturbed_option(command: argparse.ArgumentParser) -> None:
-    """Add ``--rerun-disturbed`` to a command that measures."""
-    command.add_argument(
-        "--rerun-disturbed",
-        action="store_true",
-        help="also repeat the trials that earlier commands have left disturbed, or "
-        "whose form a faulty probe chose; the old results are moved aside",
-    )
-
-
-def format_command_line(arguments: argparse.Namespace) -> str:
-    """Return the command as typed, to which a report can add ``--rerun-disturbed``.
-
-    It is empty inside an MPI job, because the launcher and its options are unknown.
-    """
-    from dsgd_bench.host import environment
-
-    if environment.is_rank():
-        return ""
-    omitted = ("--rerun-disturbed", "--failed")
-    words = [x for x in arguments.command_words if not x.startswith(omitted)]
-    return shlex.join(["dsgd-bench", *words])
-
-
 def add_mllog_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--mllog`` option, which prints results in MLPerf's logging format."""
     command.add_argument(
@@ -185,18 +76,6 @@ def add_machine_option(command: argparse.ArgumentParser) -> None:
         "--machine",
         type=Path,
         help=f"{MACHINE_HELP} (default: this host, with default settings)",
-    )
-
-
-def add_ranks_option(command: argparse.ArgumentParser, verb: str) -> None:
-    """Add the ``--ranks`` option that selects among the sizes of a study."""
-    command.add_argument(
-        "--ranks",
-        type=argument_types.parse_rank_counts,
-        action="extend",
-        metavar="N,N,...",
-        help=f"{verb} only the trials with these numbers of ranks; repeatable "
-        "(default: all trials)",
     )
 
 

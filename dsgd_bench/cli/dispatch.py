@@ -141,8 +141,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     printing.prepare_streams()
     try:
         argv = sys.argv[1:] if argv is None else argv
-        arguments = parser(argv[0] if argv else "").parse_args(argv)
-        arguments.command_words = tuple(argv)
+        typed = argparse.Namespace(command_words=tuple(argv))
+        arguments = parser(argv[0] if argv else "").parse_args(argv, typed)
         environment.check_working_directory()
         if argv[0] in STUDY_COMMANDS:
             environment.reject_torchrun(argv)
@@ -237,6 +237,7 @@ def parser(requested: str = "") -> argparse.ArgumentParser:
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    root.set_defaults(command_words=())
     root.add_argument("--version", action="version", version=__version__)
     subparsers = root.add_subparsers(
         required=True, metavar="COMMAND", help="one of the commands listed above"

@@ -1,13 +1,10 @@
 """Protection of a login node from the long searches of ``--tune``, and their pilot."""
 
-import argparse
-
 from dsgd_bench.batch import job_env
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import format_roughly
-from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study
+from dsgd_bench.study.resolution import Resolution
 
 MAX_SECONDS = 120.0
 """Longest computation that ``submit`` makes outside a job."""
@@ -21,13 +18,7 @@ class JobDueError(DsgdError):
         self.ranks = ranks
 
 
-def check_duration(
-    arguments: argparse.Namespace,
-    study: Study,
-    machine: Machine,
-    work: str,
-    seconds: float | None,
-) -> None:
+def check_duration(resolution: Resolution, work: str, seconds: float | None) -> None:
     """Leave `work` of many or unknown `seconds` to a job, in a submission to Slurm.
 
     Raises
@@ -35,9 +26,14 @@ def check_duration(
     JobDueError
         With the ranks of one node, or of the largest trial if searches run on MPI.
     """
-    slurm, words = machine.slurm, getattr(arguments, "command_words", ())
+    request, study, machine = (
+        resolution.request,
+        resolution.whole,
+        resolution.site.machine,
+    )
+    slurm = machine.slurm
     is_in_job = job_env.job_variables() is not job_env.NO_JOB
-    if slurm is None or "submit" not in words[:1] or is_in_job:
+    if slurm is None or request.command != "submit" or is_in_job:
         return
     if seconds is not None and seconds <= MAX_SECONDS:
         return
@@ -48,7 +44,7 @@ def check_duration(
         duration = f"about {format_roughly(seconds)}"
     printing.print_stderr(f"dsgd-bench: {work} takes {duration}, so it runs in a job")
     ranks = max(trial.mpi_ranks for trial in study.trials)
-    setup = TuningSetup(arguments.results, machine=machine)
+    setup = TuningSetup(request.results, machine=machine)
     if not searches_on_mpi(study, setup):
         ranks = min(ranks, slurm.ranks_per_node)
     raise JobDueError(ranks)

@@ -1,37 +1,33 @@
 """The job in which ``submit --tune`` runs long searches, and then submits the study."""
 
-import argparse
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
 from dsgd_bench.cli import login_node
-from dsgd_bench.cli.study_input import read_named_study
-from dsgd_bench.cli.tune_option import replace_with_tuned, tune_and_print
+from dsgd_bench.cli.tune_option import tune_request
 from dsgd_bench.errors import LaunchError
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import pluralize
+from dsgd_bench.spec.request import Request
 from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.resolution import Resolution, describe_site
 from dsgd_bench.study.submission import plan_job, plan_submission, replaced_jobs, submit
 from dsgd_bench.sweep import pilot
 
 
-def tune_or_queue(submission: Submission, arguments: argparse.Namespace) -> bool:
-    """Point `arguments` at the tuned study; return false if a job will tune it."""
-    study = submission.study
+def tune_or_queue(resolution: Resolution, submission: Submission) -> Request | None:
+    """Return the request for the tuned study; None if a job will tune it."""
     try:
-        if next(pilot.calibrate(read_experiment(study)), None):
-            login_node.check_duration(
-                arguments, study, submission.machine, "the pilot", None
-            )
-        replace_with_tuned(arguments)
+        if next(pilot.calibrate(read_experiment(submission.study)), None):
+            login_node.check_duration(resolution, "the pilot", None)
+        return tune_request(resolution)
     except login_node.JobDueError as due:
-        untuned = replace(submission, study=read_named_study(arguments))
-        _queue(untuned, due.ranks)
-        return False
-    return True
+        _queue(replace(submission, study=resolution.whole), due.ranks)
+        return None
 
 
 def _queue(submission: Submission, ranks: int) -> None:
@@ -56,15 +52,18 @@ def _queue(submission: Submission, ranks: int) -> None:
 
 
 @contextmanager
-def tune_in_job(arguments: argparse.Namespace) -> Iterator[plan_job.PlanRequest]:
-    """Tune the study of this job and point `arguments` at it; the block submits it."""
-    with plan_job.restore(arguments.tuning_job) as request:
-        _, arguments.study = tune_and_print(request.study, arguments, None, None)
+def tune_in_job(
+    request: Request, folder: Path
+) -> Iterator[tuple[Request, plan_job.PlanRequest]]:
+    """Tune the study of this job; the block submits the request for the tuned one."""
+    with plan_job.restore(folder) as job:
+        site = describe_site(request)
+        tuned = tune_request(Resolution(request, job.study, site, job.study))
         try:
-            yield request
+            yield tuned, job
         except LaunchError as error:
             raise LaunchError(
                 f"this job cannot submit the next ones ({error}). If compute nodes may "
                 "not submit jobs, submit the tuned study on the login node: "
-                f"{arguments.study}"
+                f"{tuned.study}"
             ) from None

@@ -46,35 +46,31 @@ def network_for(trial: Trial, cluster: Cluster, group_ranks: int) -> NetworkSpec
 
 
 def place_trial(
-    trial: Trial, cluster: Cluster, tables: Table, group_ranks: int
+    trial: Trial, cluster: Cluster, group_ranks: int, tables: Table | None = None
 ) -> NetworkSpec:
-    """Return the network on which a trial of a study with `tables` is simulated.
+    """Return the network on which a trial is simulated.
 
-    On a cluster with GPUs, it pays for their updates and for staging, unless the study
-    has written these costs or asks for CPUs.
+    On a cluster with GPUs, it pays for their updates and for staging, unless the
+    `tables` of its study have written these costs or ask for CPUs.
     """
-    own = trial.network
-    if own:
+    if own := trial.network:
         network = cluster.change_nodes(own)
     else:
         network = network_for(trial, cluster, group_ranks)
     has_gpus = cluster.requests_gpus or network.name in PRESET_SOURCES
-    keys = set()
-    for name in ("compute", "network"):
-        for table in sweep.alternatives({name: tables.get(name, {})}):
-            keys.update(".".join(path) for path, _ in sweep.leaves(table))
-    is_on_cpus = "compute.device" in keys and trial.compute.device == "cpu"
-    # A benchmark's simulation always names the CPU, and a trace has its own costs.
-    if not has_gpus or (is_on_cpus and not trial.benchmark) or not tables:
+    if not has_gpus or (own and not tables):  # a trace keeps its costs
         return network
-    update, staging = GPU_UPDATE, network.staging
-    if "network.update.rate" in keys:
-        update = network.update
-    elif own:
+    keys = sweep.list_keys(tables or {}, "network")
+    keys |= sweep.list_keys(tables or {}, "compute")
+    is_on_cpus = "compute.device" in keys and trial.compute.device == "cpu"
+    if is_on_cpus and not trial.benchmark:  # whose simulation always names the CPU
+        return network
+    if "network.update.rate" not in keys:
         update = structs.replace(network.update, rate=GPU_UPDATE.rate)
+        network = structs.replace(network, update=update if own else GPU_UPDATE)
     if "network.staging.bandwidth" not in keys:
-        staging = PCIE_STAGING
-    return structs.replace(network, update=update, staging=staging)
+        network = structs.replace(network, staging=PCIE_STAGING)
+    return network
 
 
 def with_nodes_of(study: Study, cluster: Cluster) -> Study:
@@ -190,8 +186,13 @@ def with_networks(study: Study, network: Callable[[Trial], NetworkSpec]) -> Stud
     has_written_rule = defaults.writes_update_rule(study.tables)
 
     def changed(trial: Trial) -> Trial:
-        trial = structs.replace(trial, network=network(trial), env={}, nodes=0)
-        if trial.compute.update == "added" and trial.trains and not has_written_rule:
+        chosen = network(trial)
+        trial = structs.replace(trial, network=chosen, env={}, nodes=0)
+        # The study was read before a GPU's update had a cost.
+        is_open = (
+            trial.compute.update == "added" or chosen.update.rate == GPU_UPDATE.rate
+        )
+        if is_open and trial.trains and not has_written_rule:
             trial = defaults.with_update_rule(trial)
         check_trial(trial)
         return trial

@@ -41,6 +41,15 @@ def leaves(table: Table, prefix: KeyPath = ()) -> Iterator[tuple[KeyPath, Any]]:
             yield (*prefix, key), value
 
 
+def list_keys(tables: Table, name: str) -> set[str]:
+    """Return the dotted keys of the table `name`, or of any of its alternatives."""
+    keys: set[str] = set()
+    for table in as_list(tables.get(name)):
+        if isinstance(table, dict):
+            keys.update(".".join(path) for path, _ in leaves(table, (name,)))
+    return keys
+
+
 UNQUOTED_ASSIGNMENT = re.compile(
     r"(^[^=]+=\s*)(?!(?:true|false|inf|nan)$)([A-Za-z~./][\w~./:@-]*)$"
 )

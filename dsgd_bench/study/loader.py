@@ -3,16 +3,14 @@
 from collections.abc import Mapping, Sequence
 from os import PathLike
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from dsgd_bench import config
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.spec.request import AnyStudy
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.trace import trials
-
-AnyStudy: TypeAlias = Study | str | PathLike[str] | Mapping[str, Any]
-"""Any source that `read_study` accepts, including a `Study` that it returned."""
 
 
 def read_study(

@@ -7,6 +7,7 @@ from typing import Literal
 
 from msgspec import structs
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import stand_in
 from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, requests, scaling, throttle
@@ -18,11 +19,11 @@ from dsgd_bench.host import environment
 from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.problems.base import extras_of
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     allocation,
-    batch_fit,
     message_fit,
     optimizer_fit,
     problem_cache,
@@ -30,6 +31,8 @@ from dsgd_bench.study import (
     size_fit,
 )
 from dsgd_bench.study.reuse import earlier_sizes
+
+FULL_BATCHES = "the workload fails on the batch sizes that balancing chooses"
 
 
 @dataclass(frozen=True)
@@ -100,13 +103,13 @@ def prepare_study(
             study = _fit_to_hardware(study, site, machine)
         if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
             study = allocation.fit_groups(study, machine)
+        study = requested_gpus.use_job_gpus(study, machine)
     if fits_hardware:
         study = _keep_contenders_size(study)
     if _varies_nodes(study, site):
         study = scaling.load_all_sizes(study)
     study = _fit_to_problem(study, site)
     if is_measured:
-        study = requested_gpus.use_job_gpus(study, machine)
         study = throttle.with_throttle(study, machine, site.rank_nodes)
     return benchmark_targets.for_machine(study, machine)
 
@@ -174,10 +177,31 @@ def _fit_to_problem(study: Study, site: Site) -> Study:
     study = optimizer_fit.with_families(study)
     is_simulated = site.nodes_of == "network"
     study = message_fit.fit_to_model(study, site.cluster if is_simulated else None)
-    if (fitted := batch_fit.omit_balancing(study)) is not study:
+    if (fitted := _omit_balancing(study)) is not study:
         study = fitted
-        _announce(f"balanced all-reduce is omitted, because {batch_fit.REASON}")
+        _announce(f"balanced all-reduce is omitted, because {FULL_BATCHES}")
     return study
+
+
+def _omit_balancing(study: Study) -> Study:
+    """Return the study itself, unless it balances a workload that needs its batch."""
+    kinds = {trial.algorithm.kind for trial in study.trials}
+    balancing = sorted(kind for kind in kinds if ALGORITHMS[kind].balances)
+    if not (study.tables and 0 < len(balancing) < len(kinds)):
+        return study
+    examples = {
+        repr(trial.problem): trial
+        for trial in study.trials
+        if trial.algorithm.kind in balancing and trial.problem.settings.get("workload")
+    }
+    problems = map(problem_cache.outline_problem, examples.values())
+    if not any(extras_of(problem).needs_full_batches for problem in problems):
+        return study
+    rules = list(study.tables.get("exclude", []))
+    rules += [
+        {"when": {"algorithm.kind": x}, "reason": FULL_BATCHES} for x in balancing
+    ]
+    return read_study(structs.replace(study, tables=study.tables | {"exclude": rules}))
 
 
 def _skip_oversized(study: Study, site: Site) -> Study:

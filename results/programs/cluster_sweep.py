@@ -24,13 +24,14 @@ from sweep_results import Record, write_records
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.metrics.trace_metrics import target_metrics
 from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.commands.simulate import _read_study
 from dsgd_bench.cli.exit_codes import TARGET_MISSED
+from dsgd_bench.cli.request_options import read_request
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import simulation
 from dsgd_bench.study.experiments import read_experiment
+from dsgd_bench.study.resolution import resolve
 from dsgd_bench.sweep.forms import identify_family
 from dsgd_bench.sweep.probes import build_probe
 from dsgd_bench.trace import merging, open_trace, time_to_target
@@ -123,7 +124,8 @@ def compare_forms(network: str, results: Path) -> Iterator[Record]:
     for trace in map(open_trace, sorted(results.glob("sweep/*/trace.h5"))):
         if trace.trial.cell.role and not trace.trial.repeat:
             cells[identify_family(trace.trial)].append(trace)
-    study = _read_study(dispatch.parser("simulate").parse_args(list_words(network)))
+    arguments = dispatch.parser("simulate").parse_args(list_words(network))
+    study = resolve(read_request(arguments, "simulate")).study
     for form in read_experiment(study).candidates:
         candidates[identify_family(form)].append(form)
     for family, traces in cells.items():

@@ -5,8 +5,8 @@ import re
 from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import Subparsers, add_command, add_report_settings_option
-from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.exit_codes import FAILED, REGRESSION, VERIFICATION_FAILED
+from dsgd_bench.cli.study_options import add_report_options
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import printing
 from dsgd_bench.spec.argument_types import MAX_QUOTED_CHARS
@@ -57,7 +57,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "(default: no limit)",
     )
     add_report_settings_option(command)
-    add_benchmark_options(command, for_report=True)
+    add_report_options(command)
     command.set_defaults(handler=execute)
 
 

@@ -5,14 +5,9 @@ import importlib.util
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli import exit_codes, tune_option
-from dsgd_bench.cli.arguments import (
-    Subparsers,
-    add_command,
-    add_results_option,
-    add_study_arguments,
-)
-from dsgd_bench.cli.study_input import read_named_study
+from dsgd_bench.cli import exit_codes
+from dsgd_bench.cli.arguments import Subparsers, add_command
+from dsgd_bench.cli.request_options import add_request_options, read_request
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
@@ -39,7 +34,6 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench efficiency mine.toml --dry-run",
         "dsgd-bench efficiency mine.toml --out mine.csv",
     )
-    add_study_arguments(command, nodes_of="machine")
     command.add_argument(
         "--out",
         type=Path,
@@ -58,23 +52,24 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="check the study and estimate the cost, but run nothing",
     )
-    tune_option.add_search_options(command)
-    add_results_option(command)
+    add_request_options(command, "efficiency")
     command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Measure the sample factors of a study, print them, and name the files."""
     environment.limit_threads()
+    from dsgd_bench.study.resolution import resolve
     from dsgd_bench.tools.api.sample_factors import (
         check_figure,
         default_file,
         measure_to_file,
     )
+    from dsgd_bench.tools.api.tuning import describe_searches
     from dsgd_bench.tools.sample_factors.study_factors import EfficiencyStudy
 
-    study = read_named_study(arguments)
-    setup = tune_option.search_setup(study, arguments, arguments.profile, arguments.j)
+    resolution = resolve(read_request(arguments, "tune"))
+    study, setup = resolution.study, describe_searches(resolution)
     if arguments.dry_run:
         printing.print_line(EfficiencyStudy(study, setup).describe_cost())
         return 0

@@ -14,14 +14,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.applied_settings import HEADINGS, NOTES, describe_applied
 from dsgd_bench.analysis.display_names import name_kind
-from dsgd_bench.cli.arguments import (
-    Subparsers,
-    add_command,
-    add_machine_option,
-    add_ranks_option,
-    add_study_arguments,
-)
-from dsgd_bench.cli.benchmark_options import add_benchmark_options
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import (
     create_console,
     create_table,
@@ -29,13 +22,13 @@ from dsgd_bench.cli.console import (
     format_size,
     print_unwrapped,
 )
-from dsgd_bench.cli.study_input import (
+from dsgd_bench.cli.request_options import add_request_options, read_request
+from dsgd_bench.cli.study_notes import (
     describe_options,
-    describe_site,
-    read_study_and_machine,
     short_budget_warnings,
     warn_about_mpi_bugs,
 )
+from dsgd_bench.cli.tune_option import skip_tuning
 from dsgd_bench.config import naming
 from dsgd_bench.config.standard.benchmark_forms import split_alternatives
 from dsgd_bench.host import environment
@@ -54,7 +47,10 @@ if TYPE_CHECKING:
 
 DESCRIPTION = """\
 Validate a study and print its estimated duration and memory use. The cost of
-a race is a range, from its fewest seeds to its limit. Nothing is run."""
+a race is a range, from its fewest seeds to its limit. Nothing is run.
+
+It takes all options of run, and --verbose lists the trials. The estimate does
+not deduct stored results, or add the runs of --tune and --until-significant."""
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -62,31 +58,20 @@ def add_parser(subparsers: Subparsers) -> None:
     command = add_command(
         subparsers, "plan", DESCRIPTION, "dsgd-bench plan smoke --set study.ranks=8"
     )
-    add_study_arguments(command)
-    add_machine_option(command)
-    add_ranks_option(command, "list")
-    command.add_argument(
-        "--confirm",
-        action="store_true",
-        help="include the runs of --confirm in the cost",
-    )
-    command.add_argument(
-        "--verbose",
-        action="store_true",
-        help="also list the trials, with their settings, traffic, memory and duration",
-    )
-    add_benchmark_options(command)
+    add_request_options(command, "plan")
     command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print the estimated cost of a study without running it."""
     from dsgd_bench.cli import sweep_costs
-    from dsgd_bench.study import allocation, preparation
+    from dsgd_bench.study import allocation
     from dsgd_bench.study.experiments import is_workload
     from dsgd_bench.study.plan import capacity_warnings
+    from dsgd_bench.study.resolution import resolve
 
-    study, machine = read_study_and_machine(arguments)
+    resolution = resolve(skip_tuning(read_request(arguments, "plan")))
+    study, machine = resolution.study, resolution.site.machine
     if not allocation.batch_allocation(machine):
         allocation.check_ranks_per_node(study, machine)
     planned = study
@@ -97,7 +82,6 @@ def execute(arguments: argparse.Namespace) -> int:
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
-    preparation.warn_of_shared_gpus(study, describe_site(arguments))
     return 0
 
 

@@ -10,9 +10,9 @@ from dsgd_bench.cli.arguments import (
     add_mllog_option,
     add_report_settings_option,
 )
-from dsgd_bench.cli.benchmark_options import add_benchmark_options
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
+from dsgd_bench.cli.study_options import add_report_options
 from dsgd_bench.cli.study_outcome import print_machine_readable
 from dsgd_bench.io import printing
 
@@ -61,7 +61,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_report_settings_option(command)
     add_output_options(command)
     add_mllog_option(command)
-    add_benchmark_options(command, for_report=True)
+    add_report_options(command)
     command.set_defaults(handler=execute)
 
 

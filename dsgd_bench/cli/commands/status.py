@@ -7,15 +7,9 @@ import os
 from difflib import get_close_matches
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli.arguments import (
-    Subparsers,
-    add_command,
-    add_machine_option,
-    add_results_option,
-    add_study_arguments,
-)
-from dsgd_bench.cli.benchmark_options import add_benchmark_options
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.console import create_console, create_table
+from dsgd_bench.cli.request_options import add_request_options, read_request
 
 if TYPE_CHECKING:
     from dsgd_bench.batch.records import JobRecord
@@ -31,19 +25,14 @@ def add_parser(subparsers: Subparsers) -> None:
     command = add_command(
         subparsers, "status", DESCRIPTION, "dsgd-bench status results/smoke"
     )
-    add_study_arguments(
-        command, "results folder of a study, such as results/smoke, or a study file"
-    )
-    add_machine_option(command)
-    add_results_option(command)
-    add_benchmark_options(command)
-    command.set_defaults(handler=execute, dry_run=True)
+    study_help = "results folder of a study, such as results/smoke, or a study file"
+    add_request_options(command, "status", study_help)
+    command.set_defaults(handler=execute)
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Print how many trials are finished, failed, running, queued or missing."""
-    from dsgd_bench.cli.study_input import read_machine, read_named_study
-    from dsgd_bench.config import env_sweep, nodes
+    from dsgd_bench.config import nodes
     from dsgd_bench.errors import TraceError
     from dsgd_bench.study.submission.status import read_status
 
@@ -60,8 +49,10 @@ def execute(arguments: argparse.Namespace) -> int:
         )
         raise TraceError(f"the results folder {path} does not exist: {hint}")
 
-    machine = read_machine(arguments)
-    study = env_sweep.expand(read_named_study(arguments), machine)
+    from dsgd_bench.study.resolution import resolve
+
+    resolution = resolve(read_request(arguments, "status"))
+    study, machine = resolution.study, resolution.site.machine
     folder = arguments.results / study.name
     # Only the jobs that filled the folder knew how many ranks they had.
     is_open = nodes.takes_all_ranks(study) or (

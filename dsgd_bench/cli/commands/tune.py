@@ -5,13 +5,8 @@ import shlex
 from pathlib import Path
 
 from dsgd_bench.cli import exit_codes, tune_option
-from dsgd_bench.cli.arguments import (
-    Subparsers,
-    add_command,
-    add_results_option,
-    add_study_arguments,
-)
-from dsgd_bench.cli.study_input import read_named_study
+from dsgd_bench.cli.arguments import Subparsers, add_command
+from dsgd_bench.cli.request_options import add_request_options, read_request
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 
@@ -30,15 +25,13 @@ def add_parser(subparsers: Subparsers) -> None:
         "dsgd-bench tune smoke",
         "dsgd-bench tune mine.toml --set tune.trials=40 --out mine-tuned.toml",
     )
-    add_study_arguments(command, nodes_of="machine")
     command.add_argument(
         "--out",
         type=Path,
         metavar="FILE",
         help="study file to write (default: NAME-tuned.toml in the results folder)",
     )
-    tune_option.add_search_options(command)
-    add_results_option(command)
+    add_request_options(command, "tune")
     command.set_defaults(handler=execute)
 
 
@@ -46,11 +39,11 @@ def execute(arguments: argparse.Namespace) -> int:
     """Tune a study, print the chosen settings, and name the file that has them."""
     environment.limit_threads()
     from dsgd_bench.config import networks
+    from dsgd_bench.study.resolution import resolve
 
-    study = read_named_study(arguments)
-    tuned, path = tune_option.tune_and_print(
-        study, arguments, arguments.profile, arguments.j, arguments.out
-    )
+    resolution = resolve(read_request(arguments, "tune"))
+    tuned, path = tune_option.tune_and_print(resolution, arguments.out)
+    study = resolution.study
     is_simulated = any(trial.measure.needs_simulator for trial in study.trials)
     command = "simulate" if is_simulated or networks.has_network(study) else "run"
     printing.print_line(f"next: dsgd-bench {command} {shlex.quote(str(path))}")

@@ -8,16 +8,13 @@ from typing import TYPE_CHECKING
 
 from threadpoolctl import threadpool_limits
 
-from dsgd_bench import config
-from dsgd_bench.api.execution import positive_int
-from dsgd_bench.config.cluster import Cluster
+from dsgd_bench.api.execution import build_request
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.host import environment
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.request import AnyStudy
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.loader import AnyStudy, read_study
-from dsgd_bench.tools.api.tuning import search_profile
+from dsgd_bench.study.resolution import resolve
+from dsgd_bench.tools.api.tuning import describe_searches
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -83,21 +80,18 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
     >>> import dsgd_bench as db
     >>> print(db.efficiency("mine.toml", jobs=2))  # doctest: +SKIP
     """
-    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
-
-    environment.reject_torchrun()
-    environment.check_working_directory()
-    machine_spec = Machine() if machine is None else config.read_machine(machine)
-    changes = {} if ranks is None else {"study.ranks": ranks}
-    resolved = read_study(study, changes, node_sizes=machine_spec.node_sizes)
-    setup = TuningSetup(
-        Path(results),
-        Cluster(search_profile(resolved, None if profile is None else str(profile))),
-        machine_spec,
-        positive_int(jobs, "jobs"),
-        silent=not progress,
-        announce=printing.print_stderr if progress else lambda _: None,
+    request = build_request(
+        "tune",
+        study,
+        ranks,
+        machine=machine,
+        results=results,
+        progress=progress,
+        profile=profile,
+        jobs=jobs,
     )
+    resolution = resolve(request)
+    resolved, setup = resolution.study, describe_searches(resolution)
     path = default_file(resolved, setup.results) if out is None else Path(out)
     if figure is not None:
         check_figure(Path(figure))

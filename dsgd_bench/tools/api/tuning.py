@@ -1,21 +1,22 @@
 """Tuning from Python, and the tuned study file that the commands also write."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from threadpoolctl import threadpool_limits
 
-from dsgd_bench import config
-from dsgd_bench.api.execution import positive_int
-from dsgd_bench.config.cluster import Cluster
+from dsgd_bench.api.execution import build_request
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.host import environment
+from dsgd_bench.host import provenance
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec.machine import Machine
+from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.request import AnyStudy
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.loader import AnyStudy, read_study
+from dsgd_bench.study.loader import read_study
+from dsgd_bench.study.resolution import Resolution, resolve
 
 if TYPE_CHECKING:
     from dsgd_bench.tools.tuning.study_tuning import TunedStudy, TuningSetup
@@ -48,9 +49,10 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
         Rank counts that override those of the study.
     profile : str or path-like, optional
         Network of the search if the study defines none: a preset or a machine profile.
-        The default is ``profile.json`` if that file exists, or else ``"ethernet-10"``.
+        The default is the machine file's, or ``profile.json`` if that file exists, or
+        else ``"ethernet-10"``.
     machine : path-like, optional
-        Machine file, for a search that runs on MPI.
+        Machine file, which describes the cluster for which the study is tuned.
     out : path-like, optional
         The study file to write. The default is ``NAME-tuned.toml`` in `results`.
     jobs : int
@@ -74,35 +76,48 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
     >>> import dsgd_bench as db
     >>> results = db.simulate(db.tune("smoke", jobs=2))  # doctest: +SKIP
     """
-    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
-
-    environment.reject_torchrun()
-    environment.check_working_directory()
-    machine_spec = Machine() if machine is None else config.read_machine(machine)
-    changes = {} if ranks is None else {"study.ranks": ranks}
-    resolved = read_study(study, changes, node_sizes=machine_spec.node_sizes)
-    setup = TuningSetup(
-        Path(results),
-        Cluster(search_profile(resolved, None if profile is None else str(profile))),
-        machine_spec,
-        positive_int(jobs, "jobs"),
-        silent=not progress,
-        announce=printing.print_stderr if progress else lambda _: None,
+    request = build_request(
+        "tune",
+        study,
+        ranks,
+        machine=machine,
+        results=results,
+        progress=progress,
+        profile=profile,
+        jobs=jobs,
     )
-    with threadpool_limits(1):  # as on MPI ranks; see `limit_threads`
-        tuned, path = tune_to_file(resolved, setup, None if out is None else Path(out))
+    resolution = resolve(request)
+    resolved, setup = resolution.study, describe_searches(resolution)
+    tuned, path = tune_to_file(resolved, setup, None if out is None else Path(out))
     for warning in tuned.warnings:
         printing.print_stderr(f"warning: {warning}")
     return read_study(path, node_sizes=resolved.node_sizes)
 
 
-def search_profile(study: Study, profile: str | None) -> str | None:
-    """Return the given profile, or else the probed one if the study needs a network."""
+def describe_searches(resolution: Resolution) -> "TuningSetup":
+    """Return where and how the searches of a request run."""
     from dsgd_bench.config import networks
+    from dsgd_bench.study import process_count
+    from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
-    if profile is None and not networks.has_network(study) and PROBED_PROFILE.is_file():
-        return str(PROBED_PROFILE)
-    return profile
+    request, cluster = resolution.request, resolution.site.cluster
+    is_simulated = request.command == "simulate"
+    if cluster.profile is None and not networks.has_network(resolution.whole):
+        if is_simulated:  # on the network of the trials
+            cluster = replace(cluster, profile=DEFAULT_PRESET)
+        elif PROBED_PROFILE.is_file():
+            cluster = replace(cluster, profile=str(PROBED_PROFILE))
+    jobs = request.processes
+    if not jobs and is_simulated:
+        jobs = process_count.choose_processes(resolution.costs)
+    return TuningSetup(
+        request.results,
+        cluster,
+        resolution.site.machine,
+        jobs or max(1, int(provenance.usable_cores())),
+        silent=not request.shows_progress,
+        announce=printing.print_stderr if request.shows_progress else lambda _: None,
+    )
 
 
 def tune_to_file(
@@ -123,7 +138,8 @@ def tune_to_file(
     path = path or setup.results / f"{study.name}{study_tuning.SUFFIX}.toml"
     try:
         _check_output(path)
-        tuned = study_tuning.tune_study(study, setup)
+        with threadpool_limits(1):  # as on MPI ranks; see `limit_threads`
+            tuned = study_tuning.tune_study(study, setup)
         _check_output(path)  # it may have been edited during the search
         _keep_better_study(path, tuned, setup)
         files.write_text(path, tuned.text)

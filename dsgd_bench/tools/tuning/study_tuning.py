@@ -306,7 +306,7 @@ def stand_in_for(trial: Trial, tuner: Tuner, setup: TuningSetup) -> Trial:
     if tuner.backend.name == "mpi" or trial.network is not None:
         return trial
     trial = search_runs.move_to_cpu(trial)
-    network = networks.network_for(trial, setup.cluster, trial.ranks_per_worker)
+    network = networks.place_trial(trial, setup.cluster, trial.ranks_per_worker)
     trial = structs.replace(trial, network=network)
     if trial.compute.mode == "measured":
         trial = backends.emulated(trial, _gradient_seconds(trial, tuner.folder))

@@ -13,7 +13,7 @@ import pytest
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli import dispatch
 from dsgd_bench.cli.commands import bench, listing
-from dsgd_bench.cli.sweep_options import HELP_GROUPS
+from dsgd_bench.cli.study_options import HELP_GROUPS
 from dsgd_bench.config import shipped
 from dsgd_bench.exchanges.codecs import CODECS
 from dsgd_bench.spec.network import PRESETS

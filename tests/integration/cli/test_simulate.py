@@ -172,7 +172,7 @@ def test_gradient_times_are_resampled_from_a_measured_run(dsgd_bench):
         (("--set", "network.inter_node.latencie=1.0"), "did you mean"),
         (("--set", "network.preset=ethernet-11"), "did you mean 'ethernet-10'?"),
         (
-            ("--set", "network.preset=ethernet-10", "--profile", "ethernet-10"),
+            ("--set", "network.preset=ethernet-25", "--profile", "ethernet-10"),
             "omit the profile",
         ),
         (("--set", "compute.device=cuda"), "compute.device"),

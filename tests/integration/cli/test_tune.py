@@ -60,7 +60,7 @@ def test_dry_run_says_that_it_does_not_tune(
 ) -> None:
     process = dsgd_bench(*argv, study, "--tune", "--dry-run")
     assert process.returncode == 0, process.stderr
-    assert "--dry-run does not tune" in process.stdout + process.stderr
+    assert "a preview does not tune" in process.stdout + process.stderr
     assert not (dsgd_bench.folder / "results" / "search-logs").exists()
 
 

@@ -5,12 +5,14 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.cli import dispatch, study_input
-from dsgd_bench.config import shipped
+from dsgd_bench.config import read_study, shipped
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import preparation
+from tests.support.studies.command_requests import (
+    list_overrides,
+)
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -44,7 +46,7 @@ def write_model(settings):
 
 def read_command(options="", study="sweep"):
     words = ["plan", study, "--workload", "model.py:make", *options.split()]
-    return study_input._load_study(dispatch.parser("plan").parse_args(words), (), ())
+    return read_study(study, list_overrides(*words))
 
 
 def find_settings(study):

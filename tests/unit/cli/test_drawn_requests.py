@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.commands import simulate
 from dsgd_bench.config import shipped
 from dsgd_bench.config.cells import requests
 from dsgd_bench.errors import ConfigError
+from tests.support.studies.command_requests import (
+    resolve_command,
+)
 
 ALGORITHMS = [
     *("sgp", "adpsgd", "dasgd", "dpsgd", "powersgd", "sparta", "adpsgd-quantized"),
@@ -101,7 +102,7 @@ def check_command(seed):
     words = ["simulate", study, *CHEAP, *options, f"--set=study.ranks={sizes}"]
     words += ["--algorithms", ",".join(algorithms), "--slowdowns", ",".join(slowdowns)]
     try:
-        read = simulate._read_study(dispatch.parser("simulate").parse_args(words))
+        read = resolve_command(*words).study
     except ConfigError as error:
         valid = list_valid_rejections(algorithms, slowdowns, sizes, options)
         causes = [cause for cause in valid if cause in str(error)]

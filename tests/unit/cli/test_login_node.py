@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.batch.script import replace_command
 from dsgd_bench.batch.slurm.options import find_value, variables_to_hide
-from dsgd_bench.cli import login_node, tuning_job
+from dsgd_bench.cli import login_node, tune_option
 from dsgd_bench.cli.dispatch import main
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.trace import command_record
@@ -126,7 +126,7 @@ def test_a_job_that_may_not_submit_names_the_login_node(tmp_path, monkeypatch, c
     (folder,) = slurm.records()
     tuned = Path("tuned.toml")
     tuned.write_text(fake_slurm.STUDY)
-    monkeypatch.setattr(tuning_job, "tune_and_print", lambda *_: (None, tuned))
+    monkeypatch.setattr(tune_option, "tune_and_print", lambda *_: (None, tuned))
     slurm.set_sbatch_script(
         "echo 'sbatch: error: Batch job submission failed: Access/permission "
         "denied' >&2; exit 1"

@@ -1,7 +1,6 @@
 """The messages and the exit status for a fault of the user's code."""
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.commands import simulate
 from dsgd_bench.sweep.stages import FailedRunError
 
 
@@ -17,5 +16,5 @@ def test_a_failed_run_of_a_plan_has_the_status_of_a_failed_trial(monkeypatch):
     def fail(_):
         raise FailedRunError("the model broke")
 
-    monkeypatch.setattr(simulate, "_read_study", fail)
+    monkeypatch.setattr("dsgd_bench.study.resolution.resolve", fail)
     assert dispatch.main(["simulate", "sweep"]) == 1

@@ -1,19 +1,27 @@
-"""The manual's sweep commands have the same trials as their keys in Python."""
+"""A request gives the same trials through the command line and through Python."""
 
 import re
 import shlex
+from pathlib import Path
 
 import pytest
 
 import dsgd_bench as db
-from dsgd_bench.api import functions
-from dsgd_bench.cli import dispatch, study_input
-from dsgd_bench.cli.commands import simulate
-from dsgd_bench.cli.sweep_options import MODEL_KEYS, OptionChange
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config import shipped
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.study import plan
+from dsgd_bench.config.overrides.options import LIST_OPTIONS
+from dsgd_bench.config.to_toml import format_value
+from dsgd_bench.host import environment
+from dsgd_bench.spec.request import STUDY_KEYS
+from dsgd_bench.study import allocation
+from dsgd_bench.study.resolution import resolve
+from dsgd_bench.study.reuse import adoption
+from dsgd_bench.tools.tuning import study_tuning
 from tests.support.paths import ROOT
+from tests.support.studies.command_requests import (
+    parse_request,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +30,60 @@ COMMAND = re.compile(r"dsgd-bench ((?:run|simulate|plan|submit) sweep\b[^`|#\n]*
 TEMPLATES = {"model.py": "workload", "train.py": "workload", "lazy.py": "algorithm"}
 
 
-class PreparedError(Exception):
-    """Carries a study out of the function that was about to run it."""
+MACHINE = """\
+profile = "ethernet-25"
+links.bandwidth = 1e9
+[slurm]
+template = "mpich.sbatch.j2"
+time = "60"
+ranks_per_node = 4
+"""
+
+
+class ResolvedError(Exception):
+    """Carries a study out of the function that was about to run or tune it."""
+
+
+@pytest.fixture
+def find_trials(tmp_path, monkeypatch):
+    """Return a function that calls another, and gives the ids that it would run."""
+
+    def stop(study, *_, **__):
+        raise ResolvedError(study)
+
+    def find(function, *arguments, **options):
+        with pytest.raises(ResolvedError) as resolved:
+            function(*arguments, **options)
+        return sorted(map(trial_id, resolved.value.args[0].trials))
+
+    monkeypatch.chdir(tmp_path)
+    for name in environment.THREAD_VARIABLES:  # commands set them
+        monkeypatch.setenv(name, "1")
+    monkeypatch.setattr(adoption, "adopt", stop)
+    monkeypatch.setattr(study_tuning, "tune_study", stop)
+    monkeypatch.setattr(allocation, "check_launchable", lambda *_: None)
+    return find
+
+
+@pytest.mark.parametrize("command", ["run", "simulate", "tune"])
+@pytest.mark.parametrize(
+    ("changes", "options"),
+    [
+        ([], {"ranks": 6}),
+        ([], {"ranks": 17}),  # the digits get a critical batch
+        (["study.nodes=[1,2]"], {"machine": "cluster.toml"}),
+    ],
+)
+def test_a_command_and_its_function_take_the_same_trials(
+    command, changes, options, find_trials
+):
+    Path("cluster.toml").write_text(MACHINE)
+    changes = [*changes, "axes.algorithms=['adpsgd']", "axes.slowdowns=['none']"]
+    words = [f"--set={change}" for change in changes]
+    words += [f"--{name}={value}" for name, value in options.items()]
+    by_command = find_trials(dispatch.main, [command, "sweep", *words])
+    study = db.read_study("sweep", changes)
+    assert find_trials(getattr(db, command), study, **options) == by_command
 
 
 def list_commands():
@@ -32,26 +92,27 @@ def list_commands():
     return sorted({" ".join(line.split()) for line in COMMAND.findall(text)})
 
 
-def translate(arguments):
-    """Return the study and the overrides that stand for a command's options."""
-    keys = dict(MODEL_KEYS)
-    if "--critical-batch" in arguments.shorthands:
+def translate(request):
+    """Return the study and the overrides that stand for a request's options."""
+    keys = dict(STUDY_KEYS)
+    if "--critical-batch" in request.options:
         keys["--batch"] = "problem.model_batch"
     changes = []
-    for change in arguments.set:
-        if isinstance(change, OptionChange):
-            changes.append(f"{keys[change.flag]}={change.partition('=')[2]}")
-        elif not change.startswith(("benchmark.model", "benchmark.size")):
+    for change in request.changes:
+        if isinstance(change, str):
             changes.append(change)
-    return "sweep-large" if arguments.size == "large" else "sweep", changes
+        elif change.flag != "--size":
+            flag, values = change
+            value = values if values[1:] or flag in LIST_OPTIONS else values[0]
+            changes.append(f"{keys[flag]}={format_value(value)}")
+    is_large = request.options.get("--size") == ["large"]
+    return "sweep-large" if is_large else "sweep", changes
 
 
 @pytest.mark.parametrize("line", list_commands())
-def test_a_command_and_python_prepare_the_same_trials(line, tmp_path, monkeypatch):
-    def stop(study, *_, **__):
-        raise PreparedError(study)
-
-    monkeypatch.chdir(tmp_path)
+def test_a_command_of_the_manual_has_the_trials_of_its_keys(
+    line, tmp_path, find_trials
+):
     words = shlex.split(line.replace("lazy.py:lazy", "lazy.py:my_sgd"))
     if words[0] == "submit":  # Python has no such function
         words[0] = "run"
@@ -66,19 +127,11 @@ def test_a_command_and_python_prepare_the_same_trials(line, tmp_path, monkeypatc
             assert dispatch.main(["new", kind, name]) == 0
     if "--size large" in line:  # its images would be downloaded
         words += ["--set=problem.data=generated", "--set=problem.samples=2000"]
-    arguments = dispatch.parser(words[0]).parse_args(words)
-    name, changes = translate(arguments)
-
+    request = parse_request(*words)
+    expected = resolve(request).study
+    start, options = db.run, {"machine": request.cluster.machine}
     if words[0] == "simulate":
-        expected = simulate._read_study(arguments)
-        monkeypatch.setattr(functions, "_run_sweep", stop)
-        options = {"ranks": arguments.ranks, "profile": arguments.profile}
-    else:
-        expected = study_input.read_named_study(arguments)
-        monkeypatch.setattr(plan, "check", stop)
-        options = {"machine": arguments.machine}
-    start = db.simulate if words[0] == "simulate" else db.run
-    with pytest.raises(PreparedError) as prepared:
-        start(db.read_study(name, changes), **options)
-    (study,) = prepared.value.args
-    assert sorted(map(trial_id, study.trials)) == sorted(map(trial_id, expected.trials))
+        start = db.simulate
+        options |= {"ranks": request.ranks or None, "profile": request.cluster.profile}
+    found = find_trials(start, db.read_study(*translate(request)), **options)
+    assert found == sorted(map(trial_id, expected.trials))

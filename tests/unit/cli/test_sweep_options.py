@@ -8,13 +8,15 @@ import pytest
 
 from dsgd_bench.arrays import cuda_environment
 from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.benchmark_options import check_benchmark_options
-from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.config import read_study, shipped, sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
+from tests.support.studies.command_requests import (
+    list_overrides,
+    resolve_command,
+)
 
 AXES = "--algorithms SGP --algorithms dasgd --slowdowns none,4x --set study.ranks=3"
 
@@ -24,22 +26,18 @@ def _folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def parse(line):
-    words = shlex.split(line)
-    return dispatch.parser(words[0]).parse_args(words)
+def read_named_study(line):
+    return resolve_command(*shlex.split(line)).whole
 
 
 def read_overrides(line):
-    arguments = parse(line)
-    for _ in range(2):  # as when a job skips sizes
-        check_benchmark_options(arguments)
-    return sweep.override({}, arguments.set)
+    return sweep.override({}, list_overrides(*shlex.split(line)))
 
 
 def test_all_commands_and_a_copy_select_the_same_trials():
     Path("copy.toml").write_text(shipped.study_file("sweep").read_text())
     lines = "run sweep", "simulate sweep", "plan copy.toml", "status sweep"
-    studies = [read_named_study(parse(f"{line} {AXES}")) for line in lines]
+    studies = [read_named_study(f"{line} {AXES}") for line in lines]
     assert len({frozenset(map(trial_id, study.trials)) for study in studies}) == 1
     assert {trial.algorithm.kind for trial in studies[0].trials} == {
         *("allreduce", "allreduce-balanced", "independent"),
@@ -53,7 +51,7 @@ def test_a_job_script_selects_the_submitted_trials(capsys):
     assert dispatch.main(shlex.split(line)) == 0
     changes = re.findall(r"--set ('[^']*'|\S+)", capsys.readouterr().out)
     in_job = read_study("sweep", shlex.split(" ".join(changes)))
-    submitted = read_named_study(parse(line))
+    submitted = read_named_study(line)
     assert set(map(trial_id, in_job.trials)) == set(map(trial_id, submitted.trials))
 
 
@@ -68,7 +66,11 @@ def test_a_job_script_selects_the_submitted_trials(capsys):
             {"parameters": 10**6, "seconds": 1},
         ),
         ("run sweep --set compute.mode=emulated", {"mode": "emulated"}),
-        ("simulate sweep --compute-from trace.h5", None),
+        (
+            "simulate sweep --compute-from trace.h5",
+            {"mode": "resampled", "trace": "trace.h5", "distribution": "constant"}
+            | {"seconds": 0, "variation": 0},
+        ),
     ],
 )
 def test_a_workload_is_measured_unless_its_time_is_emulated(line, compute):
@@ -147,7 +149,7 @@ def test_measured_gradients_use_the_gpus(
         ("plan standard --algorithms sgp", "does not apply to the standard benchmark"),
         ("plan sweep --algorithms missing.py:f", "--algorithms missing.py:f: there is"),
         ("plan sweep --workload missing.py:f", "--workload missing.py:f: there is no"),
-        ("simulate sweep --bandwidth 1G", "--slowdowns none,1Gbit"),
+        ("run sweep --bandwidth 1G", "--slowdowns none,1Gbit"),
     ],
 )
 def test_invalid_options_are_rejected(line, message, capsys):

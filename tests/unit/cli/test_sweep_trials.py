@@ -8,10 +8,10 @@ import zlib
 
 import pytest
 
-from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.benchmark_options import check_benchmark_options
-from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.config.identity import trial_id
+from tests.support.studies.command_requests import (
+    resolve_command,
+)
 
 PINNED = {
     "": (83, 0xAAE341AA),
@@ -32,8 +32,6 @@ PINNED = {
 @pytest.mark.parametrize("options", PINNED)
 def test_the_options_select_the_pinned_trials(options):
     words = ["simulate", "sweep", *options.split()]
-    arguments = dispatch.parser("simulate").parse_args(words)
-    check_benchmark_options(arguments)
-    ids = sorted(map(trial_id, read_named_study(arguments).trials))
+    ids = sorted(map(trial_id, resolve_command(*words).whole.trials))
     checksum = zlib.crc32(" ".join(ids).encode())
     assert (len(ids), checksum) == PINNED[options]

@@ -34,7 +34,10 @@ def error_of(capsys, monkeypatch, tmp_path):
         ("run sweep --algorithms sgp dasgd -v", "alone: --algorithms sgp,dasgd\n"),
         ("run sweep --algorithms sgp, dasgd", "give A,A,... without spaces"),
         ("submit sweep --machine m --nodes 1 2 4", "alone: --nodes 1,2,4"),
-        ("plan sweep --ranks 3", "choose from 2, 4, 8, or use --set study.ranks=3"),
+        (
+            "plan sweep --set study.ranks=2,4,8 --ranks 3",
+            "choose from 2, 4, 8, or use --set study.ranks=3",
+        ),
         ("simulat sweep", "did you mean 'simulate'"),
         ("list algoritms", "did you mean 'algorithms'"),
         ("plan smoke --set algorithm.kind=AD-PSGD", "did you mean 'adpsgd'"),

@@ -76,5 +76,7 @@ def test_gpus_come_from_the_request_or_the_preset(tmp_path, profile, gpus, has_g
 )
 def test_gpus_pay_for_updates_and_staging_unless_written(cluster, changes, costs):
     study = read_study("smoke", ["algorithm.kind=adpsgd", *changes])
-    networks = [x.network for x in with_simulated_network(study, cluster).trials]
+    trials = with_simulated_network(study, cluster).trials
+    assert {trial.compute.update == "added" for trial in trials} == {bool(costs[0])}
+    networks = [trial.network for trial in trials]
     assert {(x.update.rate, x.staging.bandwidth) for x in networks} == {costs}

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from dsgd_bench import config
-from dsgd_bench.cli import main
 from dsgd_bench.config import env_sweep
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError, LaunchError
@@ -15,6 +14,7 @@ from dsgd_bench.study.outcomes import FINISHED, StudyOutcome
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.ranks import launch, rank_process
 from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY
+from tests.support.studies.command_requests import resolve_command
 
 STUDY = config.read_study({
     "study": {"ranks": 2, "repeats": 2, "budget": {"steps": 5}},
@@ -104,8 +104,8 @@ def test_a_rank_rejects_another_setting(monkeypatch):
         rank_process.check_swept_variables({"UCX_TLS": UNSET})
 
 
-def test_mpi_jobs_and_simulations_cannot_sweep(swept, tmp_path, capsys):
+def test_mpi_jobs_and_simulations_cannot_sweep(swept, tmp_path):
     with pytest.raises(LaunchError, match="UCX_TLS cannot be swept inside an MPI job"):
         inside_job.run_study_in_mpi_job(*swept(SWEEP), tmp_path, SilentDisplay(), None)
-    assert main(["simulate", "smoke", "--machine", str(tmp_path / "m.toml")]) != 0
-    assert "[env] settings do not apply" in capsys.readouterr().err
+    resolution = resolve_command("simulate", "smoke", f"--machine={tmp_path}/m.toml")
+    assert not any(trial.env for trial in resolution.study.trials)

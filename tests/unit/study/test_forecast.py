@@ -8,7 +8,7 @@ import pytest
 
 from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS
 from dsgd_bench.cli import dispatch, sweep_costs
-from dsgd_bench.cli.study_input import short_budget_warnings
+from dsgd_bench.cli.study_notes import short_budget_warnings
 from dsgd_bench.config import networks, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError

@@ -1,6 +1,5 @@
 """The sizes of a sweep that measures its gradients on the job's GPUs."""
 
-import argparse
 import os
 import tomllib
 from types import SimpleNamespace
@@ -9,12 +8,12 @@ import pytest
 
 from dsgd_bench.api import functions
 from dsgd_bench.batch.slurm import allocated_gpus, commands
-from dsgd_bench.cli.commands import plan, run, submit
-from dsgd_bench.cli.study_input import read_study_and_machine
 from dsgd_bench.config import read_study, shipped
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import allocation, size_fit
+from dsgd_bench.study import size_fit
+from dsgd_bench.study.resolution import JobFacts
 from tests.support.paths import ROOT
+from tests.support.studies.command_requests import resolve_command
 
 MEASURED = ["compute.mode=measured", "compute.device=cuda"]
 LARGE = "--size=large --set=problem.data=generated --set=problem.samples=2000"
@@ -38,17 +37,9 @@ def host(monkeypatch):
 
 def read(line, rank_nodes="", rank_gpus=""):
     """Return the sizes of a command's study, and its conditions at the largest."""
-    parser = argparse.ArgumentParser()
-    subparsers = parser.add_subparsers()
-    for command in plan, run, submit:
-        command.add_parser(subparsers)
     changes = [f"--set={change}" for change in MEASURED]
-    arguments = parser.parse_args([*line.split(), *changes, "--algorithms=sgp"])
-    arguments.rank_nodes, arguments.gather_gpus = rank_nodes, lambda: rank_gpus
-    node_sizes = [rank_nodes.count(node) for node in dict.fromkeys(rank_nodes)]
-    study, _ = read_study_and_machine(
-        arguments, node_sizes, warn=True, fit_job=line.startswith("run")
-    )
+    job = JobFacts(rank_nodes, lambda: rank_gpus)
+    study = resolve_command(*line.split(), *changes, "--algorithms=sgp", job=job).study
     sizes = sorted({trial.mpi_ranks for trial in study.trials})
     return sizes, {x.cell.condition for x in study.trials if x.mpi_ranks == sizes[-1]}
 
@@ -167,11 +158,11 @@ def test_submit_counts_the_gpus_of_the_machine_file(
 def test_python_fits_the_default_sizes_and_warns_of_others(
     host, changes, expected, monkeypatch, capsys
 ):
-    def stop(study, _):
-        raise InterruptedError({trial.mpi_ranks for trial in study.trials})
+    def stop(resolution):
+        raise InterruptedError({trial.mpi_ranks for trial in resolution.study.trials})
 
     host(4)
-    monkeypatch.setattr(allocation, "check_launchable", stop)
+    monkeypatch.setattr("dsgd_bench.api.execution.execute", stop)
     with pytest.raises(InterruptedError) as stopped:
         functions.run(read_study("sweep", [*MEASURED, "algorithm.kind=sgp", *changes]))
     assert stopped.value.args == (expected,)

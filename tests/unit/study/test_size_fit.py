@@ -1,17 +1,16 @@
 """The default sizes of a sweep that measures its gradients on CPUs."""
 
-import argparse
 import math
 import os
 
 import pytest
 
-from dsgd_bench.cli.commands import plan, run, submit
-from dsgd_bench.cli.study_input import read_named_study
 from dsgd_bench.config import read_study
 from dsgd_bench.host import provenance
 from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.study import size_fit
+from dsgd_bench.study.resolution import JobFacts
+from tests.support.studies.command_requests import resolve_command
 
 MEASURED = "--set=compute.mode=measured"
 
@@ -25,18 +24,14 @@ def read_sizes(monkeypatch, tmp_path):
 
     def read(line, cores, machine="", places=()):
         monkeypatch.setattr(provenance, "usable_cores", lambda: cores)
-        parser = argparse.ArgumentParser()
-        subparsers = parser.add_subparsers()
-        for command in plan, run, submit:
-            command.add_parser(subparsers)
         words = [*line.split(), "--algorithms=sgp", "--set=compute.device=cpu"]
         if machine:
             (tmp_path / "here.toml").write_text(machine)
             words.append("--machine=here.toml")
-        arguments = parser.parse_args(words)
-        arguments.rank_nodes = [place.host for place in places]
-        arguments.gather_places = lambda: places
-        return sorted({x.mpi_ranks for x in read_named_study(arguments).trials})
+        job = JobFacts([place.host for place in places], tuple, lambda: places)
+        return sorted(
+            {x.mpi_ranks for x in resolve_command(*words, job=job).study.trials}
+        )
 
     return read
 

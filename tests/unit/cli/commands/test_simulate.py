@@ -3,12 +3,15 @@
 import tomllib
 
 from dsgd_bench import cli
-from dsgd_bench.cli.commands.simulate import _resampling_override
+from tests.support.studies.command_requests import (
+    parse_request,
+)
 
 
 def test_resampling_override_quotes_the_trace_path():
     path = 'odd "name", here/trace.h5'
-    compute = tomllib.loads(_resampling_override(path))["compute"]
+    (change,) = parse_request("simulate", "smoke", "--compute-from", path).changes
+    compute = tomllib.loads(change)["compute"]
     assert (compute["mode"], compute["trace"]) == ("resampled", path)
 
 

@@ -117,7 +117,7 @@ def test_bad_input_is_rejected(changes, message):
 
 def test_size_applies_only_to_a_benchmark(capsys):
     assert dispatch.main(["plan", "smoke", "--size", "small"]) == 2
-    assert "use the study standard" in capsys.readouterr().err
+    assert "name the study standard" in capsys.readouterr().err
 
 
 def test_a_size_that_fits_no_algorithm_is_rejected():

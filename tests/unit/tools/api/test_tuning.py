@@ -4,7 +4,9 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.errors import ConfigError, TraceError
-from dsgd_bench.tools.api.tuning import search_profile
+from dsgd_bench.spec.request import ClusterOptions, Request
+from dsgd_bench.study.resolution import resolve
+from dsgd_bench.tools.api.tuning import describe_searches
 from dsgd_bench.tools.tuning.backends import SimulatorBackend
 from tests.support.studies.tuning_studies import (
     BEST_LR,
@@ -72,6 +74,11 @@ def test_unwritable_output_fails_before_the_search(tmp_path, runs, options):
 
 
 def test_probed_profile_is_the_default_for_a_study_without_a_network(tmp_path):
+    def search_profile(study, profile):
+        cluster = ClusterOptions(profile=profile)
+        request = Request(command="tune", study=study, cluster=cluster)
+        return describe_searches(resolve(request)).cluster.profile
+
     assert search_profile(make_study(), None) is None
     (tmp_path / "profile.json").touch()
     assert search_profile(make_study(), None) == "profile.json"

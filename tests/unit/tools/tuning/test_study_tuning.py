@@ -3,6 +3,7 @@
 import pytest
 
 from dsgd_bench.config import read_study
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.tools.tuning import backends
 from dsgd_bench.tools.tuning.backends import SimulatorBackend
@@ -100,8 +101,12 @@ def test_no_relative_target_if_allreduce_diverges(tmp_path, monkeypatch):
     [
         ({"measure": None, "problem": {"dimension": [2, 3]}}, {}, "sweeps its problem"),
         ({"network": {}, "tune": {"backend": "mpi"}}, {}, r"or tune\.backend"),
-        ({"network": {}}, {"profile": "ethernet-25"}, "or the profile"),
-        ({}, {"profile": "ethernet-26"}, "neither a file nor a network preset"),
+        ({"network": {}}, {"cluster": Cluster("ethernet-25")}, "omit the profile"),
+        (
+            {},
+            {"cluster": Cluster("ethernet-26")},
+            "neither a file nor a network preset",
+        ),
         ({"tune": {"ranges": {LR: [2, 1]}}}, {}, "study: tune.ranges.optimizer.lr"),
     ],
 )
@@ -139,7 +144,7 @@ def test_problem_plugin_that_raises_gives_a_message(tmp_path, compute):
 
 
 def test_search_uses_the_given_network(tmp_path, runs):
-    tune(make_study(), tmp_path, profile="infiniband-100")
+    tune(make_study(), tmp_path, cluster=Cluster("infiniband-100"))
     assert {trial.network.name for trial in runs} == {"infiniband-100"}
 
 

@@ -1,15 +1,16 @@
-"""Loading of the study that the command line names."""
+"""The study that the command line names, and the notes on it."""
 
 from pathlib import Path
 
 import pytest
 
-from dsgd_bench import cli
 from dsgd_bench.cli import dispatch
-from dsgd_bench.cli.study_input import read_study_and_machine
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
 from dsgd_bench.spec.machine import Machine
+from tests.support.studies.command_requests import (
+    resolve_command,
+)
 from tests.support.studies.small_study import small_study
 
 RARE_FAILURES = """\
@@ -25,9 +26,9 @@ def test_applies_overrides_and_then_selects_rank_counts(tmp_path):
     path = tmp_path / "tiny.toml"
     path.write_text(small_study())
     argv = ["run", str(path), "--set", "study.ranks=[2, 3]", "--ranks", "3"]
-    study, machine = read_study_and_machine(cli.parser("run").parse_args(argv))
-    assert {trial.ranks for trial in study.trials} == {3}
-    assert machine == Machine()
+    resolution = resolve_command(*argv)
+    assert {trial.ranks for trial in resolution.study.trials} == {3}
+    assert resolution.site.machine == Machine()
 
 
 @pytest.mark.parametrize("command", ["plan", "run", "simulate", "submit"])

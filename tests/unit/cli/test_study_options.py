@@ -1,22 +1,21 @@
-"""Values of the benchmark's options, as users type them."""
+"""Values of the options that describe a study, as users type them."""
 
 import argparse
 from pathlib import Path
 
 import pytest
 
-from dsgd_bench.cli.benchmark_options import (
-    add_benchmark_options,
-    check_benchmark_options,
-)
+from dsgd_bench.cli.request_options import add_request_options
 from dsgd_bench.study.loader import read_study
+from tests.support.studies.command_requests import (
+    list_overrides,
+)
 
 
 def parse(*arguments):
     parser = argparse.ArgumentParser(exit_on_error=False)
-    parser.set_defaults(set=[])
-    add_benchmark_options(parser)
-    return parser.parse_args(arguments)
+    add_request_options(parser, "simulate")
+    return parser.parse_args(["standard", *arguments])
 
 
 @pytest.mark.parametrize(
@@ -33,7 +32,7 @@ def parse(*arguments):
     ],
 )
 def test_a_value_with_one_meaning_is_accepted(flag, text, values):
-    assert parse(flag, text).shorthands[flag] == values
+    assert parse(flag, text).set == [(flag, values)]
 
 
 @pytest.mark.parametrize("text", ["1,5 s", "1,250.5ms", "1,5s,2,5s"])
@@ -55,12 +54,8 @@ def test_any_study_takes_a_size_and_a_gradient_time(compute, tmp_path: Path):
         "study = {ranks = 2, budget = {steps = 1}}\n"
         f'problem.kind = "quadratic"\nalgorithm.kind = "sgp"\n{compute}'
     )
-    parser = argparse.ArgumentParser()
-    parser.set_defaults(study=path, set=["problem.dimension=7"])
-    add_benchmark_options(parser)
-    arguments = parser.parse_args(["--parameters", "1M,2M", "--gradient-time", "5ms"])
-    check_benchmark_options(arguments)
-    trials = read_study(path, arguments.set).trials
+    words = "--set=problem.dimension=7", "--parameters=1M,2M", "--gradient-time=5ms"
+    trials = read_study(path, list_overrides("plan", str(path), *words)).trials
     assert {trial.compute.parameters for trial in trials} == {1_000_000, 2_000_000}
     for trial in trials:
         assert (trial.compute.seconds, trial.compute.update) == (0.005, "added")
