@@ -216,7 +216,7 @@ class WorkloadTask:
                 self._code.running(lambda: "computing the loss"),
                 self._placement.autocast(),
             ):
-                loss = self._workload.loss(self.prediction(output), batch.target)
+                loss = self._workload.loss(self._loss_input(output), batch.target)
             source = "has a loss function that returns"
             remedy = "return the mean over the batch as a scalar tensor"
         is_tensor = isinstance(loss, torch.Tensor)
@@ -329,6 +329,16 @@ class WorkloadTask:
     def input_advice(self) -> tuple[str, str]:
         """Return a description of the inputs, and a remedy if the model fails."""
         return "its samples", "fix the error in the model or in its inputs"
+
+    def _loss_input(self, output: Any) -> Any:
+        """Return the `prediction`; a gradient under autocast leaves its type alone.
+
+        A training script does so too, and widening a language model's logits would take
+        a tenth of its step. Evaluations keep their precision.
+        """
+        if self._placement.autocast_dtype is not None and torch.is_grad_enabled():
+            return logits_of(output)
+        return self.prediction(output)
 
     def prediction(self, output: Any) -> Any:
         """Return the logits or the output; a tensor gets the model's element type."""
