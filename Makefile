@@ -24,7 +24,7 @@ help: ## print this list
 	@echo "make TARGET [MPI=mpich|openmpi|impi|system] [PYTHON=python3]"
 	@sed -n 's/^\([a-z-]*\):.*## /    \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
-install: $(VENV)/compiled ## install the package with the selected MPI library, and what the tests need
+install: $(if $(INSTALLED),,$(VENV)/compiled) ## install the package with the selected MPI library, and what the tests need
 
 smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms on 4 ranks
 	@$(ENSURE_PIP)

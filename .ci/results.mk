@@ -16,16 +16,20 @@ results-%: install
 # Correctness tests first, then studies, then benchmarks.
 GPU_STEPS := tests study-smoke study-straggler study-papers \
     bench-kernels bench-problems bench-transports loop
-show-gpu: ## run tests, studies and benchmarks on a GPU, into results/gpu; CUDA=12|13
+# The active environment, or else the checkout's, is used as it is if it has these modules.
+HAS_GPU_MODULES := -c "import cupy, dsgd_bench, pytest_mpi, torch"
+show-gpu: ## run tests, studies and benchmarks on a GPU, into results/gpu; CUDA=12|13 if not installed
 	@nvidia-smi -L 2>/dev/null | grep -q GPU || { \
 	    echo "show-gpu: nvidia-smi lists no GPU; run" \
 	    "make show-gpu CUDA=12|13 on a machine with an NVIDIA GPU" >&2; exit 1; }
-	@case "$(CUDA)" in 12|13) ;; *) \
-	    echo "show-gpu: CUDA='$(CUDA)' is not valid; use CUDA=12 or CUDA=13," \
-	    "matching the CUDA version that nvidia-smi prints" >&2; exit 1;; esac
-	@$(MAKE) --no-print-directory $(VENV)/torch-nccl$(CUDA)
-	@failed=; for part in $(GPU_STEPS); do \
-	    $(MAKE) --no-print-directory show-gpu-$$part || failed="$$failed $$part"; \
+	@bin=$$(dirname "$$(command -v dsgd-bench || echo $(BIN)/dsgd-bench)"); \
+	"$$bin/python" $(HAS_GPU_MODULES) 2>/dev/null || { bin=$(BIN); \
+	    $(BIN)/python $(HAS_GPU_MODULES) 2>/dev/null; } || case "$(CUDA)" in \
+	    12|13) $(MAKE) --no-print-directory $(VENV)/torch-nccl$(CUDA) || exit;; \
+	    *) echo "show-gpu: CuPy, PyTorch or pytest-mpi is missing; install them with CUDA=12" \
+	        "or CUDA=13, matching the CUDA version that nvidia-smi prints" >&2; exit 1;; esac; \
+	failed=; for part in $(GPU_STEPS); do \
+	    $(MAKE) --no-print-directory BIN="$$bin" INSTALLED=1 show-gpu-$$part || failed="$$failed $$part"; \
 	done; \
 	if test -n "$$failed"; then echo "show-gpu: failed:$$failed" >&2; exit 1; fi; \
 	echo "show-gpu: no part failed; results are in results/gpu"

@@ -257,7 +257,11 @@ test-gpu: $(VENV)/$(if $(CUDA),nccl$(CUDA),compiled) ## run the tests that need 
 	@$(MAKE) --no-print-directory suite-gpu
 
 suite-gpu show-gpu-tests: install
-	$(call suites,gpu-serial "staged TEST_GPU=cuda" "ipc TEST_GPU=cuda AND_NO_RIVALS=")
+	$(call suites,gpu-serial "staged TEST_GPU=cuda" "ipc TEST_GPU=cuda AND_NO_RIVALS=" gpu-nccl)
+
+suite-gpu-nccl: install
+	DSGD_BENCH_TEST_DEVICE=cuda:nccl $(MPIEXEC) -n 3 $(PYTEST) --with-mpi \
+	    -m "not one_rank $(AND_NO_RIVALS)" -k allreduce $(ON_DEVICE)
 
 suite-gpu-serial: install
 	$(PYTEST) --timeout 600 -m gpu tests/integration/gpu tests/integration/kernels tests/integration/torch

@@ -199,6 +199,9 @@ class Gpu(Device):
 
     def use(self) -> None:
         cupy.cuda.Device(self.number).use()
+        # A script that imports CuPy before `prepare_environment` has the legacy stream.
+        if PLATFORM is CUDA and not current_stream():
+            cupy.cuda.Stream.ptds.use()
 
     def use_nonblocking_stream(self) -> None:
         """Like `use`, and give the thread a stream that never waits for another.

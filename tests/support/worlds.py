@@ -21,6 +21,13 @@ DEVICE_VARIABLE = "DSGD_BENCH_TEST_DEVICE"
 such as ``stand-in:ipc``, ``stand-in:nccl`` or ``cuda:staged``. The default is the host.
 """
 
+LOOPBACK_NCCL = {
+    "NCCL_NET": "Socket",
+    "NCCL_SOCKET_IFNAME": "lo",
+    "NCCL_RAS_ENABLE": "0",
+}
+"""Settings for ranks that share a GPU, and have one ``NCCL_HOSTID`` each."""
+
 
 class Ranks(ranks.RankBackend, Protocol):
     """The interface of the `world` fixture."""
@@ -115,6 +122,9 @@ def create_device_fabric(fabric: Fabric) -> Any:
     if transport == "nccl":
         from tests.support.gpu import mock_nccl
 
-        mock_nccl.install()
+        if device == "stand-in":
+            mock_nccl.install()
+        elif len(set(fabric.gather(gpu.identifier))) < fabric.size:
+            os.environ.update(LOOPBACK_NCCL, NCCL_HOSTID=str(os.getpid()))
         return create_gpu_fabric(fabric, gpu, "staged", "nccl")
     return create_gpu_fabric(fabric, gpu, cast(Any, transport))

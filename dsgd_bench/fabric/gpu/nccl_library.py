@@ -95,6 +95,11 @@ def allows_shared_gpus() -> bool:
     )
 
 
+def host_id() -> str:
+    """Return the name by which NCCL knows this rank's host, if the user has set one."""
+    return _user_setting("NCCL_HOSTID")
+
+
 def create_unique_id() -> bytes:
     """Return the id of a new communicator, and start listening for its ranks."""
     unique_id: bytes = _binding().get_unique_id()
@@ -236,7 +241,7 @@ _warning_relay = cache(_WarningRelay)
 
 def _relay_warnings() -> None:
     """Print the new warnings in the private log, if the user has asked for warnings."""
-    if _user_setting("NCCL_DEBUG").upper() in ("WARN", "ABORT"):
+    if _user_setting("NCCL_DEBUG").upper() in ("WARN", "ATTN", "ABORT"):
         _warning_relay().copy()
 
 

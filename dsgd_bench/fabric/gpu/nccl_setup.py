@@ -6,8 +6,8 @@ over MPI before they enter it, and again on its outcome.
 The self-test checks the result of each collective, and all-reduces vectors of many
 sizes, so that NCCL connects its algorithms before timing starts. The all-to-all
 is connected only for algorithms that need it, and a failure there fails the trial. NCCL
-2.30 and later accept ranks that share a GPU if ``NCCL_MULTI_RANK_GPU_ENABLE=1`` is set,
-which suits tests but not measurements.
+accepts ranks that share a GPU if their ``NCCL_HOSTID`` differs or, from version 2.30,
+with ``NCCL_MULTI_RANK_GPU_ENABLE=1``. That suits tests but not measurements.
 
 A job of several trials builds one communicator for each set of ranks, when a trial
 first needs it. A set-up that has failed is not tried again, since it may take minutes.
@@ -159,7 +159,8 @@ def _first_failure(fabric: "MpiFabric", failure: str) -> str:
 
 def _find_obstacle(fabric: "MpiFabric", gpu: Gpu) -> str:
     """Return why the ranks cannot try NCCL; empty if they can. Collective."""
-    places = fabric.gather((fabric.nodes()[fabric.rank], gpu.identifier))
+    host = fabric.nodes()[fabric.rank], nccl_library.host_id()
+    places = fabric.gather((host, gpu.identifier))
     sharing = places.count(places[fabric.rank])
     obstacle = nccl_library.load_error()
     if not obstacle and sharing > 1 and not nccl_library.allows_shared_gpus():

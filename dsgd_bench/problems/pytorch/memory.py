@@ -6,6 +6,7 @@ streams of all threads. The dedicated stream first waits for the work queued on 
 caller's stream. Reading the loss synchronizes it.
 """
 
+import re
 import warnings
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 MAX_CACHED_VECTORS = 8
 """Flat vectors whose views are cached. Algorithms alternate between two or three."""
 
+_DRIVER_MEMORY = re.compile(r"(CUDA|HIP) error: (out of memory|\w+_ALLOC_FAILED)")
+"""PyTorch's messages for an allocation by the driver, or by cuBLAS."""
+
 
 def as_tensor(array: NDArray[Any]) -> torch.Tensor:
     """Return a tensor that shares memory with `array`, which may be read-only."""
@@ -40,9 +44,16 @@ def as_tensor(array: NDArray[Any]) -> torch.Tensor:
             return torch.from_numpy(array)
 
 
+def is_out_of_gpu_memory(error: BaseException) -> bool:
+    """Return whether PyTorch lacked GPU memory, in its allocator or outside it."""
+    if isinstance(error, torch.cuda.OutOfMemoryError):
+        return True
+    return isinstance(error, RuntimeError) and bool(_DRIVER_MEMORY.match(str(error)))
+
+
 def is_out_of_memory(error: BaseException) -> bool:
     """Return whether an error, or its cause, is a failed allocation on any device."""
-    if isinstance(error, MemoryError | torch.cuda.OutOfMemoryError):
+    if isinstance(error, MemoryError) or is_out_of_gpu_memory(error):
         return True
     if isinstance(error, RuntimeError) and "DefaultCPUAllocator" in str(error):
         return True
@@ -238,9 +249,11 @@ class TorchContext:
         try:
             with torch.cuda.stream(self._stream):
                 yield
-        except torch.cuda.OutOfMemoryError as error:
-            # Omit the memory statistics.
-            message = ". ".join(str(error).split(". ")[:2])
+        except RuntimeError as error:
+            if not is_out_of_gpu_memory(error):
+                raise
+            # Omit the memory statistics, and the advice on debugging.
+            message = ". ".join(str(error).partition("\n")[0].split(". ")[:2])
             raise GpuMemoryError(f"PyTorch reports: {message}") from None
 
     def sharing(self) -> AbstractContextManager[None]:

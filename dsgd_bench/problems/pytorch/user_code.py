@@ -4,10 +4,9 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import torch
-
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.pytorch.memory import is_out_of_gpu_memory
 
 _MISSING_GPU = re.compile(
     r"not compiled with CUDA|no NVIDIA driver|No (CUDA|HIP) GPUs"
@@ -36,9 +35,11 @@ class UserCode:
         try:
             with self.project:
                 yield
-        except (DsgdError, MemoryError, torch.cuda.OutOfMemoryError):
+        except (DsgdError, MemoryError):
             raise
         except (Exception, SystemExit) as error:
+            if is_out_of_gpu_memory(error):
+                raise
             place = loader.format_place(error, self._file)
             cause = loader.describe_exception(error)
             fault = f"fails{place} while {activity()} ({cause})"

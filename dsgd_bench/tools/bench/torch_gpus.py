@@ -18,6 +18,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays.gpu_platforms import driver_platform, likely_platform
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.problems.pytorch.memory import is_out_of_memory
 from dsgd_bench.pytorch import DistributedOptimizer, get_local_rank, init_process_group
 from dsgd_bench.tools.bench import torch_loops
 from dsgd_bench.tools.bench.loop_gpus import (
@@ -150,7 +151,9 @@ def _time_row(
             )
             sample = {name: lambda: _take_steps(*row, inputs)}
             times = time_interleaved(fabric, dict(sample), options)[name]
-    except (torch.cuda.OutOfMemoryError, MemoryError):
+    except (RuntimeError, MemoryError) as error:
+        if not is_out_of_memory(error):
+            raise
         raise ConfigError(
             f"{name} does not fit in the GPU's memory: lower --size or --batch"
         ) from None

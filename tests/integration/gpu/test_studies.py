@@ -1,5 +1,6 @@
 """The same study on the host and on a GPU, through the command line, on two ranks."""
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -7,6 +8,7 @@ from subprocess import CompletedProcess
 import pytest
 
 from dsgd_bench.trace import reader
+from tests.support.worlds import LOOPBACK_NCCL
 
 pytestmark = pytest.mark.gpu
 
@@ -99,19 +101,22 @@ def test_nccl_and_host_loss_curves_match(
     from dsgd_bench.arrays import cuda
     from dsgd_bench.fabric.gpu import nccl_library
 
-    monkeypatch.setenv(nccl_library.SHARING_VARIABLE, "1")
     if error := nccl_library.load_error():
         pytest.skip(error)
-    gpus = cuda.cupy.cuda.runtime.getDeviceCount()
-    if gpus < ranks and not nccl_library.allows_shared_gpus():
-        pytest.skip(f"NCCL {nccl_library.version()} needs one GPU per rank")
+    launcher = ["mpiexec", "-n", "{ranks}"]
+    if cuda.count_gpus() < ranks:
+        launcher += "sh", "-c", 'NCCL_HOSTID=$$ exec "$@"', "sh"
+        for name, value in LOOPBACK_NCCL.items():
+            monkeypatch.setenv(name, value)
     kinds = ["allreduce", "allreduce-bucketed", "allreduce-compressed"]
     study = STUDY.replace("KIND", "softmax").replace("DTYPE", "float64")
     study = study.replace('["allreduce", "dpsgd", "sgp"]', str(kinds))
     study = study.replace("ranks = 2", f"ranks = {ranks}\nranks_per_worker = {group}")
     (tmp_path / "nccl.toml").write_text(study)
     for device, collectives in (("cpu", "auto"), ("cuda", "nccl")):
-        (tmp_path / "here.toml").write_text(f'[gpu]\ncollectives = "{collectives}"')
+        (tmp_path / "here.toml").write_text(
+            f'launcher = {json.dumps(launcher)}\ngpu.collectives = "{collectives}"'
+        )
         options = "--machine", "here.toml", "--set", f"compute.device={device}"
         process = dsgd_bench("run", "nccl.toml", *options, "--results", device)
         assert process.returncode == 0, process.stdout + process.stderr

@@ -196,6 +196,16 @@ def test_ranks_that_share_a_gpu(nccl, fabric, monkeypatch):
     check_fallback(connect(fabric, shared=True), reason)
 
 
+def test_ranks_with_distinct_host_ids_may_share_a_gpu(nccl, fabric, monkeypatch):
+    monkeypatch.delenv("NCCL_MULTI_RANK_GPU_ENABLE", raising=False)
+    monkeypatch.setenv("NCCL_HOSTID", "one")
+    check_fallback(connect(fabric, shared=True), "ranks share a GPU")
+    monkeypatch.setenv("NCCL_HOSTID", f"host{fabric.rank}")
+    device = connect(fabric, "nccl", shared=True)
+    check_average(device)
+    device.close()
+
+
 def test_no_rank_enters_nccl_if_one_lacks_the_library(nccl, fabric, monkeypatch):
     monkeypatch.setattr("cupy.cuda.nccl.available", fabric.rank != 1)
     check_fallback(connect(fabric), "on rank 1, libnccl.so.2 cannot be loaded")

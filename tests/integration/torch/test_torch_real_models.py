@@ -85,7 +85,13 @@ def test_flags_of_a_file_hold_in_all_its_trials_and_in_no_other(
 
 @pytest.mark.parametrize(
     "failure",
-    ["raise torch.cuda.OutOfMemoryError()", "torch.empty(2**50)", "raise MemoryError"],
+    [
+        "raise torch.cuda.OutOfMemoryError()",
+        "raise RuntimeError('CUDA error: out of memory')",
+        "raise RuntimeError('CUDA error: CUBLAS_STATUS_ALLOC_FAILED when calling')",
+        "torch.empty(2**50)",
+        "raise MemoryError",
+    ],
 )
 def test_evaluation_that_does_not_fit_fails_before_the_training(tmp_path, failure):
     forward = f"if len(inputs) > 12: {failure}\n        assert len(inputs) != 11"

@@ -33,7 +33,11 @@ def no_device():
 __version__ = "14.0"
 pool = Space(get_limit=lambda: 2**30, set_limit=lambda size: None)
 get_default_memory_pool = lambda: pool
+streams = [Space(ptr=0)]
+per_thread = Space(ptr=2, use=lambda: streams.append(per_thread))
 cuda = Space(
+    Stream=Space(ptds=per_thread),
+    get_current_stream=lambda: streams[-1],
     MemoryHook=object,
     Device=lambda number: Space(use=lambda: None, compute_capability="70"),
     driver=Space(CUDADriverError=CUDADriverError),

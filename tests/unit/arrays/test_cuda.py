@@ -33,6 +33,15 @@ def test_reports_old_driver_with_versions(tmp_path):
     assert "supports CUDA up to 12.2 and the installed CuPy needs 13.2" in text
 
 
+@pytest.mark.parametrize(("before", "after"), [(0, 2), (77, 77)])
+def test_a_gpu_replaces_only_the_legacy_stream(tmp_path, before, after):
+    write_cupy_stub(tmp_path, count="lambda: 1")
+    code = f"import cupy; cupy.streams[0].ptr = {before}; arrays.get_device('cuda')"
+    assert (
+        run_and_capture(tmp_path, f"{code}; print(cupy.streams[-1].ptr)") == f"{after}"
+    )
+
+
 def test_rejects_unsupported_precision(tmp_path):
     write_cupy_stub(tmp_path, count="lambda: 1")
     text = run_and_capture(tmp_path, "arrays.get_device('cuda', 0, 'tf32')")
@@ -120,6 +129,7 @@ def test_compile_all_compiles_every_source_file(tmp_path):
 def test_a_thread_gets_one_nonblocking_stream(tmp_path):
     write_cupy_stub(tmp_path, count="lambda: 1")
     with (tmp_path / "cupy.py").open("a") as file:
+        file.write("streams.append(per_thread)\n")
         file.write("cuda.Stream = lambda **flags: Space(use=lambda: print(flags))\n")
     code = (
         "from concurrent.futures import ThreadPoolExecutor as Pool\n"

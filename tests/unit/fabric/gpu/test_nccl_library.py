@@ -21,14 +21,14 @@ log.write("\\nhost:1:1 [0] net.cc:2 NCCL WARN later, from PyTorch\\n")
 """
 
 
-@pytest.mark.parametrize("source", ["environment", "file", "nowhere"])
+@pytest.mark.parametrize("source", ["warn", "ATTN", "file", "nowhere"])
 def test_requested_warnings_are_printed_once(tmp_path, source):
     variables = {k: v for k, v in os.environ.items() if not k.startswith("NCCL_")}
     level = "WARN" if source == "file" else "VERSION"
     (tmp_path / "nccl.conf").write_text(f"NCCL_DEBUG={level}\n")
     variables["NCCL_CONF_FILE"] = str(tmp_path / "nccl.conf")
-    if source == "environment":
-        variables["NCCL_DEBUG"] = "warn"
+    if source in ("warn", "ATTN"):
+        variables["NCCL_DEBUG"] = source
     command = [sys.executable, "-c", PROGRAM]
     done = subprocess.run(
         command, env=variables, capture_output=True, text=True, check=True
