@@ -25,9 +25,6 @@ from dsgd_bench.problems.registry import user_arguments
 from dsgd_bench.spec.input_file import InputFile
 from dsgd_bench.spec.trial import ProblemSpec, Trial
 
-NATIVE_SUFFIXES = (".h5", ".hdf5", ".nc", ".parquet", ".arrow", ".mdb")
-"""Data files that libraries open in native code, where no build shows their use."""
-
 MAX_LISTED_FILES = 5
 
 _noted: set[tuple[Path, str]] = set()
@@ -309,7 +306,8 @@ def _is_read(directory: Path, opened: opened_files.OpenedFiles) -> bool:
     read = {x for x in opened.built - opened.written if x.is_relative_to(directory)}
     if read:  # a package may have the name of an argument's value
         return any(file.suffix != ".py" for file in read)
-    if any(x.suffix in NATIVE_SUFFIXES for x in islice(directory.rglob("*"), 100)):
+    members = islice(directory.rglob("*"), 100)
+    if any(member.suffix in opened_files.NATIVE_SUFFIXES for member in members):
         return True
     if any(file.is_relative_to(directory) for file in opened.written):
         return False

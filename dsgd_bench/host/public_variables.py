@@ -26,6 +26,19 @@ TUNING_VARIABLES = frozenset({
 })  # fmt: skip
 """Environment variables that are published if they hold a short list of words."""
 
+COMMUNICATION_PREFIXES = (
+    "OMPI_MCA_", "MPIR_CVAR_", "MPICH_", "I_MPI_", "MPI4PY_RC_", "UCX_", "FI_", "NCCL_",
+    "RCCL_", "DSGD_BENCH_ALLREDUCE",
+)  # fmt: skip
+"""Prefixes of the environment variables that tune the communication libraries."""
+
+JOB_VARIABLE = re.compile(
+    r"OMPI_MCA_(orte|ess|plm|pmix|ras|initial_wdir|num_procs|cpu_type|shmem_RUNTIME).*"
+    r"|I_MPI_(HYDRA_|INFO_|JOB_|MPIRUN|PMI|PIN_(INFO|MAP|UNIT)).*"
+    r"|.*_(HOSTNAME|COMM_ID|UUID|JOB_?ID|DIR|PATH|ROOT|HOME)"
+)
+"""Variables with such a prefix that describe a job or an installation instead."""
+
 _SCALAR = re.compile(
     r"(?i)-?\d{1,10}(\.\d{1,6})?([kmg]b?)?|true|false|yes|no|on|off|y|n"
 )
@@ -36,6 +49,15 @@ _WITHHELD_HASH = re.compile(r"withheld-[0-9a-f]{8}")
 def select_tuning_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that are tuning settings."""
     return {name: x for name, x in variables.items() if is_tuning_variable(name, x)}
+
+
+def select_communication_variables(variables: Mapping[str, object]) -> dict[str, str]:
+    """Return the variables that tune MPI or NCCL, whether or not they are public."""
+    return {
+        name: str(value)
+        for name, value in variables.items()
+        if name.startswith(COMMUNICATION_PREFIXES) and not JOB_VARIABLE.fullmatch(name)
+    }
 
 
 def is_tuning_variable(name: str, value: object) -> bool:

@@ -147,7 +147,10 @@ def redact_settings(value: Any, name: str = "", *, keep_names: bool = False) -> 
     if isinstance(value, Mapping):
         table = {}
         for key, item in value.items():
-            published = redact_settings(item, f"{name}.{key}", keep_names=keep_names)
+            setting = f"{name}.{key}"
+            if key in ("path", "first_path") and "setting" in value:  # a `PathAlias`
+                setting = str(value["setting"])
+            published = redact_settings(item, setting, keep_names=keep_names)
             table[redact_setting("", key, keep_names=keep_names)] = published
         return table
     if isinstance(value, list | tuple):

@@ -20,6 +20,9 @@ from dsgd_bench.spec.trial import Trial
 
 Signature = tuple[int, ...]
 
+NATIVE_SUFFIXES = (".h5", ".hdf5", ".nc", ".parquet", ".arrow", ".mdb")
+"""Data files that libraries open in native code, where no build shows their use."""
+
 _EVENTS = frozenset(("open", "import", "ctypes.dlopen", "os.listdir", "os.scandir"))
 
 

@@ -33,6 +33,8 @@ class Usage:
         A model with more parameters, including frozen ones, does not run here either.
     probes_small_batches : bool
         Whether the probes begin with batches that are smaller than `batch`.
+    summarizes_data : bool
+        Whether a workload's data are summarized, before a probe can fill its caches.
     """
 
     batch: int = PROBE_BATCHES[-1]
@@ -42,6 +44,7 @@ class Usage:
     is_marked: bool = False
     max_parameters: float = math.inf
     probes_small_batches: bool = True
+    summarizes_data: bool = False
 
     @classmethod
     def in_trial(cls, trial: Trial) -> Self:
@@ -61,6 +64,7 @@ class Usage:
             cls.in_trial(trial),
             runs=trial.compute.device == "cpu",
             max_parameters=MAX_PLANNED_PARAMETERS if trial.trains else math.inf,
+            summarizes_data=trial.trains,
         )
 
     @property

@@ -1,6 +1,5 @@
 """Provenance and machine file settings of runs, flattened for comparison."""
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -8,6 +7,7 @@ from dsgd_bench.analysis.labels import ENV_PREFIX
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.arrays.compiled import NUMPY
 from dsgd_bench.host import provenance
+from dsgd_bench.host.public_variables import select_communication_variables
 
 VOLATILE_KEYS = (
     "environment",
@@ -55,30 +55,13 @@ IGNORED_MACHINE_KEYS = (
 """Prefixes of machine file keys that are not compared. They do not affect the results
 of an uninterrupted run, except for links, which define separate configurations."""
 
-TUNING_PREFIXES = (
-    "OMPI_MCA_", "MPIR_CVAR_", "MPICH_", "I_MPI_", "MPI4PY_RC_", "UCX_", "FI_", "NCCL_",
-    "RCCL_", "DSGD_BENCH_ALLREDUCE",
-)  # fmt: skip
-"""Prefixes of the environment variables that tune the communication libraries."""
-
-JOB_VARIABLE = re.compile(
-    r"OMPI_MCA_(orte|ess|plm|pmix|ras|initial_wdir|num_procs|cpu_type|shmem_RUNTIME).*"
-    r"|I_MPI_(HYDRA_|INFO_|JOB_|MPIRUN|PMI|PIN_(INFO|MAP|UNIT)).*"
-    r"|.*_(HOSTNAME|COMM_ID|UUID|JOB_?ID|DIR|PATH|ROOT|HOME)"
-)
-"""Variables with such a prefix that describe a job or an installation instead."""
-
 
 def tuning_variables(run: RunMetrics) -> dict[str, str] | None:
     """Return the tuning variables of rank 0; None if they are unknown or irrelevant."""
     variables = run.provenance.get("environment")
     if run.fabric == "virtual" or not isinstance(variables, Mapping):
         return None
-    return {
-        name: str(value)
-        for name, value in variables.items()
-        if name.startswith(TUNING_PREFIXES) and not JOB_VARIABLE.fullmatch(name)
-    }
+    return select_communication_variables(variables)
 
 
 def mixed_variables(runs: Sequence[RunMetrics]) -> dict[str, list[str | None]]:

@@ -41,6 +41,8 @@ class InputFile(Struct, frozen=True, forbid_unknown_fields=True):
 class PathAlias(Struct, frozen=True, forbid_unknown_fields=True):
     """A path to data that the study's results folder knows under another path.
 
+    A credential that has replaced another one is an alias too.
+
     Attributes
     ----------
     setting : str

@@ -32,7 +32,7 @@ from dsgd_bench.study.outcomes import StudyOutcome
 from dsgd_bench.study.places import Execute
 from dsgd_bench.study.progress import format_label
 from dsgd_bench.study.ranks import stopping
-from dsgd_bench.study.reuse import disturbed_trials, review
+from dsgd_bench.study.reuse import disturbed_trials, new_trials, review
 from dsgd_bench.study.reuse.disturbed_trials import has_ended
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.superseding import move_aside
@@ -112,6 +112,12 @@ def begin_sweep(study: Study, results: Path, venue: Venue) -> None:
         stopping.check_job_not_ended()  # before anything is written
         sizes = {trial.mpi_ranks for trial in study.trials}
         pending.begin(folder, key, sizes, reserves=not first.is_last)
+    if key and is_stored:
+        planned = first.trials if first.is_last else study.trials
+        if planned and (
+            line := new_trials.explain(planned, folder, are_final=first.is_last)
+        ):
+            printing.print_stderr(line)
     if is_stored and not first.is_last:  # each batch reviews only its own subfolder
         review.review_all_stages(study, results, venue)
     elif is_stored and key:

@@ -14,6 +14,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files, formats, input_files
+from dsgd_bench.plugins.held_data import DataSummary
 from dsgd_bench.spec.trial import Trial
 
 RECORD_FILE = "workload.json"
@@ -29,8 +30,9 @@ class WorkloadRecord(Struct, frozen=True):
     has_files : bool
         Whether the build was observed; an earlier trace gives only summaries.
     files : dict of str to str
-        The hash of each file that was read, by `name_file`; empty if it was also
-        written. A name such as ``images/*.png`` stands for many files.
+        The hash of each file that was read, by `name_file` and, since format 2, without
+        its credentials; empty if it was also written.
+        A name such as ``images/*.png`` stands for many files.
     built : tuple of str
         Those of `files` that the user's function has read, other than Python modules.
     packages : dict of str to str
@@ -39,6 +41,16 @@ class WorkloadRecord(Struct, frozen=True):
         Summaries of the sizes, samples and initial model; see `problems.fingerprint`.
     losses : dict of int to list of float
         The initial model's losses on a few batches, by their size.
+    data : dict of str to DataSummary
+        The data in memory, by attribute. This and the rest are empty in format 1.
+    native_files : dict of str to str
+        A signature of each file that a data set maps, or reads in native code.
+    named_files : dict of str to str
+        A signature of each such file that the code names, to explain other `data`.
+    optimizer : dict of str to str
+        The settings of a plug-in optimizer's parameter groups, and its scheduled rates.
+    optimizer_steps : list of float
+        A summary of the change that its first steps make to the model.
     """
 
     seed: int = 0
@@ -48,6 +60,11 @@ class WorkloadRecord(Struct, frozen=True):
     packages: dict[str, str] = {}
     summaries: dict[str, list[list[float]]] = {}
     losses: dict[int, list[float]] = {}
+    data: dict[str, DataSummary] = {}
+    native_files: dict[str, str] = {}
+    named_files: dict[str, str] = {}
+    optimizer: dict[str, str] = {}
+    optimizer_steps: list[float] = []
     dsgd_format: int = formats.WORKLOAD_RECORD.version
 
 

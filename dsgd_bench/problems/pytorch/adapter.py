@@ -36,6 +36,7 @@ from torch.utils._pytree import tree_leaves
 from dsgd_bench.arrays import Array, Device, on_gpu, to_host
 from dsgd_bench.errors import ConfigError, DsgdError, GpuMemoryError
 from dsgd_bench.plugins import loader
+from dsgd_bench.plugins.held_data import summarize
 from dsgd_bench.problems.base import (
     ACCURACY,
     BatchSequence,
@@ -257,6 +258,10 @@ class TorchProblem(ProblemExtras):
             self.workload_settings = WorkloadSettings(
                 workload.optimizer or "", workload.batch or 0
             )
+            if self._usage.summarizes_data:
+                parts = "train", "validation", "labels", "collate"
+                with code.project:  # its paths may be relative
+                    self.held_data = summarize({x: getattr(workload, x) for x in parts})
             return WorkloadTask(workload, code, self._placement, source)
         shape = checked_shape(shape, data.inputs.shape[1])
         return (RegressionTask if data.regression else ClassificationTask)(

@@ -25,7 +25,7 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study.reuse import rule, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.study.reuse.superseding import STALE, move_aside, restore
-from dsgd_bench.trace import checkpoint, pending, trials, workload_record
+from dsgd_bench.trace import checkpoint, pending, trials
 from dsgd_bench.trace.trials import PILOT_RUNS, PROBES, SEARCHES, TrialLocator
 
 NOUNS = {PROBES: "probe", SEARCHES: "search run", PILOT_RUNS: "pilot run"}
@@ -80,7 +80,8 @@ def review(planned: Sequence[Trial], folder: Path, venue: Venue) -> None:
     TraceError
         If a trial cannot be moved.
     """
-    for trial in {_identify_problem(x): x for x in reversed(planned)}.values():
+    examples = {(_identify_problem(x), x.optimizer.kind): x for x in reversed(planned)}
+    for trial in examples.values():
         workloads.describe(trial)  # while the problem is cached, and no rank waits
     for line in _review(planned, folder, venue, dry_run=False).lines:
         printing.print_stderr(line)
@@ -223,9 +224,8 @@ class _FolderReview:
 
     def _complete_record(self, place: TrialFolder, trial: Trial) -> None:
         """Give a run of an earlier release today's record, to notice later edits."""
-        path = place.path / workload_record.RECORD_FILE
-        if trial.sources and not (self._dry_run or path.exists()):
-            workload_record.write(path, workloads.describe(trial))
+        if trial.sources and not self._dry_run:
+            workloads.complete(trial, place)
 
     def describe(self) -> Iterator[str]:
         """Yield lines that say how many runs are moved, and why."""

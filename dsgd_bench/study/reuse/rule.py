@@ -4,10 +4,10 @@
 and for the runs of pilots, probes and searches. A trial's id covers its settings and
 the user's code. The rule covers whatever else can change a time or a loss:
 
-- the `machine_settings` and the nodes of a measurement, but not of a simulation;
+- the `machine_settings`, `shell_variables` and nodes of a measurement;
 - the versions of MPI, PyTorch and the workload's packages, where the trial runs;
 - the `analysis.corrections` since the trial has run;
-- the files, samples and initial loss of the user's problem; see `workloads`.
+- the files, data, initial loss and optimizer of the user's problem; see `workloads`.
 
 A fact that the stored trial lacks is no difference.
 """
@@ -39,7 +39,7 @@ from dsgd_bench.spec.samples import SampleFingerprint
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import allocation
 from dsgd_bench.study.ranks import launch
-from dsgd_bench.study.reuse import machine_settings, workloads
+from dsgd_bench.study.reuse import machine_settings, shell_variables, workloads
 from dsgd_bench.trace import reader, revision, safe_read, trials, workload_record
 from dsgd_bench.trace.workload_record import RECORD_FILE, WorkloadRecord
 
@@ -96,13 +96,11 @@ def find_change(trial: Trial, folder: TrialFolder, venue: Venue) -> str:
     change = ""
     if not stored.network:
         change = _compare_machines(stored, folder, venue)
-        # The nodes of a pilot's job change neither its losses nor the study's times.
-        if (
-            is_own
-            and not venue.is_remote
-            and trials.PILOT_RUNS not in folder.path.parts
-        ):
-            change = change or _compare_nodes(trial, facts, venue)
+        # The job of a pilot changes neither its losses nor the study's times.
+        if trials.PILOT_RUNS not in folder.path.parts:
+            change = change or _compare_variables(stored, facts, venue)
+            if is_own and not venue.is_remote:
+                change = change or _compare_nodes(trial, facts, venue)
     is_alike = is_own or (stored.benchmark and trial.benchmark)
     if is_alike and stored.has_corrected_update != trial.has_corrected_update:
         change = "network.update.rate has changed"
@@ -175,6 +173,27 @@ def _compare_machines(stored: Trial, folder: TrialFolder, venue: Venue) -> str:
     )
 
 
+def _compare_variables(stored: Trial, facts: Mapping[str, Any], venue: Venue) -> str:
+    """Compare the shell's variables, if the ranks would inherit them as they are."""
+    machine, recorded = venue.machine.with_env(stored.env), facts.get("environment")
+    has_set_up = machine.batch and machine.batch.preamble
+    has_set_up = has_set_up or (machine.slurm and machine.slurm.modules)
+    is_wrapped = not (venue.rank_nodes or _has_plain_launcher(machine))
+    if (
+        not isinstance(recorded, Mapping)
+        or is_wrapped
+        or (venue.is_remote and has_set_up)
+    ):
+        return ""
+    return shell_variables.find_change(
+        recorded, machine.env, " ".join(machine.launcher)
+    )
+
+
+def _has_plain_launcher(machine: Machine) -> bool:
+    return Path(machine.launcher[0]).name.startswith(("srun", "mpiexec", "mpirun"))
+
+
 def _compare_nodes(trial: Trial, facts: Mapping[str, Any], venue: Venue) -> str:
     """Compare the number of nodes, and the partition of a job that the user wrote."""
     before = find_value(facts, PARTITION_VARIABLE)
@@ -204,7 +223,7 @@ def _compare_versions(
 ) -> str:
     machine = venue.machine.with_env(stored.env)
     is_launched = not (stored.network or venue.rank_nodes)
-    is_plain = Path(machine.launcher[0]).name.startswith(("srun", "mpiexec", "mpirun"))
+    is_plain = _has_plain_launcher(machine)
     if is_launched and ("PYTHONPATH" in machine.env or not is_plain):
         return ""  # the ranks may have other packages, as in a container
 
@@ -264,6 +283,7 @@ def _compare_losses(
     if not trial.sources:
         return ""
     if record := workload_record.read(folder.path / RECORD_FILE):
+        trial = workloads.with_optimizer_of(trial, stored)
         is_problems = workload_record.list_problem_sources(trial)
         is_known = is_problems or stored.sources.keys() == trial.sources.keys()
         return workloads.find_change(trial, record) if is_known else ""

@@ -3,14 +3,11 @@
 A command describes each problem once, from the build that planning needs anyway.
 """
 
-import hashlib
-import math
 import os
+import re
 import subprocess
 import sys
-from collections import Counter
-from collections.abc import Hashable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Hashable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -18,51 +15,48 @@ import numpy as np
 from msgspec import structs
 
 from dsgd_bench.arrays import to_host
-from dsgd_bench.config import inputs
 from dsgd_bench.config.identity import with_first_paths
+from dsgd_bench.config.rate_scaling import DECAY_FACTOR
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import environment
-from dsgd_bench.io import input_files
+from dsgd_bench.io import formats
 from dsgd_bench.io.escape import printable
-from dsgd_bench.plugins import dependencies, loader, opened_files
-from dsgd_bench.plugins.stored_modules import locate_stored
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.plugins import held_data, loader, opened_files
 from dsgd_bench.problems import fingerprint
 from dsgd_bench.problems.base import extras_of
 from dsgd_bench.problems.plugin import PluginProblem
 from dsgd_bench.spec.samples import SampleFingerprint
-from dsgd_bench.spec.trial import Trial
+from dsgd_bench.spec.trial import OptimizerSpec, ScheduleSpec, Trial
 from dsgd_bench.study import problem_cache
-from dsgd_bench.trace import workload_record
-from dsgd_bench.trace.workload_record import WorkloadRecord, find_project, name_file
+from dsgd_bench.study.reuse import workload_files
+from dsgd_bench.trace import trials, workload_record
+from dsgd_bench.trace.workload_record import WorkloadRecord, find_project
 
 LOSS_TOLERANCE = 1e-3
 """Largest relative difference between equal losses, which other processors round."""
 
-MAX_SINGLE_FILES = 200
-"""More files of one type are recorded by folder, as are those of single samples."""
+STEP_TOLERANCE = 1e-2
+"""The same for the steps of an optimizer, which may compute in 16 bits."""
 
-MAX_FOLDERS, MAX_FOLDER_FILES = 16, 1000
-"""Such folders that are recorded, and the files of each whose content is read."""
+PROBE_RATE = 0.01
+"""The learning rate of these steps."""
 
 MAX_STUDY_SEED = 2**62
 """Larger seeds are those of searches."""
 
-SYSTEM_FOLDERS = (
-    "/proc/", "/sys/", "/dev/", "/etc/", "/run/", "/lib/", "/lib64/", "/usr/bin/",
-    "/usr/include/", "/usr/lib/", "/usr/lib64/", "/usr/local/", "/usr/share/",
-)  # fmt: skip
-"""Folders without the user's files; some sites keep those in ``/usr/workspace``."""
-
 _records: dict[Hashable, dict[int, WorkloadRecord]] = {}
 """This command's descriptions of each problem, by seed."""
 
-_confirmed: set[Hashable] = set()
+_optimizers: dict[Hashable, WorkloadRecord] = {}
+_volatile: dict[Hashable, list[str]] = {}
 
 
 def forget() -> None:
     """Let the next command build the problems again, whose files may be edited."""
     _records.clear()
-    _confirmed.clear()
+    _optimizers.clear()
+    _volatile.clear()
     problem_cache.release()
 
 
@@ -86,15 +80,20 @@ def find_edited_input(trial: Trial, stored: Trial) -> str:
 
 
 def describe(trial: Trial, seed: int | None = None) -> WorkloadRecord:
-    """Return the record of a trial's problem, by default for any seed.
+    """Return the record of a trial's problem and optimizer, by default for any seed.
 
-    It is empty unless the user's code builds the problem.
+    It is empty unless the user's code builds one of them.
 
     Raises
     ------
     ConfigError
         If the problem cannot be built.
     """
+    record = _describe_problem(trial, seed)
+    return _add_optimizer(structs.replace(trial, seed=record.seed), record)
+
+
+def _describe_problem(trial: Trial, seed: int | None) -> WorkloadRecord:
     digests = workload_record.list_problem_sources(trial)
     if not digests:
         return WorkloadRecord()
@@ -104,12 +103,75 @@ def describe(trial: Trial, seed: int | None = None) -> WorkloadRecord:
         seed = next(iter(known), first)
     if seed not in known:
         record = _take_fingerprint(structs.replace(trial, seed=seed))
-        hashes, built = _hash_opened_files(trial, digests)
+        observed = [opened_files.of_problem(trial), *loader.list_opened(digests)]
+        hashes, built = workload_files.hash_opened(trial, observed)
         packages = loader.list_imported_versions(digests)
         known[seed] = structs.replace(
             record, has_files=True, files=hashes, built=built, packages=packages
         )
     return known[seed]
+
+
+def _identify_optimizer(trial: Trial) -> bytes:
+    """Return a plug-in optimizer or scheduler without what a search varies; or b""."""
+    spec = trial.optimizer
+    has_scheduler = loader.is_pinned(spec.schedule.kind)
+    if not (loader.is_pinned(spec.kind) or has_scheduler):
+        return b""
+    options = {key: x for key, x in spec.options.items() if key != DECAY_FACTOR}
+    probed = OptimizerSpec(kind=spec.kind, lr=PROBE_RATE, options=options)
+    if has_scheduler:
+        schedule = ScheduleSpec(kind=spec.schedule.kind, options=spec.schedule.options)
+        probed = structs.replace(probed, schedule=schedule)
+    return msgspec.json.encode(probed)
+
+
+def _add_optimizer(trial: Trial, record: WorkloadRecord) -> WorkloadRecord:
+    """Return a record with the files, settings and steps of the trial's optimizer."""
+    if not (text := _identify_optimizer(trial)):
+        return record
+    key = identify(trial), find_project(trial), trial.seed, text
+    if key not in _optimizers:
+        from dsgd_bench.trial.pytorch.optimizer_probe import probe_optimizer
+
+        spec = msgspec.json.decode(text, type=OptimizerSpec)
+        problem, opened = problem_cache.build_problem(trial), opened_files.OpenedFiles()
+        with opened_files.observe(opened), opened_files.building():
+            settings, steps = probe_optimizer(spec, problem)
+        digests = [digest for digest in trial.sources if digest.encode() in text]
+        observed = [opened, *loader.list_opened(digests)]
+        hashes, _ = workload_files.hash_opened(trial, observed)
+        _optimizers[key] = WorkloadRecord(
+            files=hashes, optimizer=settings, optimizer_steps=steps
+        )
+    probed = _optimizers[key]
+    return structs.replace(
+        record,
+        files=probed.files | record.files,
+        optimizer=probed.optimizer,
+        optimizer_steps=probed.optimizer_steps,
+    )
+
+
+def with_optimizer_of(trial: Trial, stored: Trial) -> Trial:
+    """Return a trial with the optimizer of a stored one, as far as it has that code."""
+    digests = re.findall(rb"@([0-9a-f]{8})\b", _identify_optimizer(stored))
+    is_known = all(digest.decode() in trial.sources for digest in digests)
+    optimizer = stored.optimizer if is_known else OptimizerSpec(lr=PROBE_RATE)
+    return structs.replace(trial, optimizer=optimizer)
+
+
+def complete(trial: Trial, folder: TrialFolder) -> None:
+    """Give a run that still counts today's record, if it has none or an older one."""
+    path = folder.path / workload_record.RECORD_FILE
+    stored = workload_record.read(path)
+    is_older = stored and stored.dsgd_format < formats.WORKLOAD_RECORD.version
+    if (is_older or not path.exists()) and (own := trials.read_trial(folder)):
+        record = describe(
+            with_optimizer_of(trial, own), stored.seed if stored else None
+        )
+        hashes = (stored.files if stored else {}) | record.files
+        workload_record.write(path, structs.replace(record, files=hashes))
 
 
 def store(trial: Trial, folder: Path) -> None:
@@ -124,7 +186,7 @@ def store(trial: Trial, folder: Path) -> None:
         return
     record, project = describe(trial), find_project(trial)
     for name in record.built:
-        if _hash(project / name) != record.files[name]:
+        if workload_files.hash_file(project / name) != record.files[name]:
             raise ConfigError(
                 f"{printable(name)}, which the workload reads, has changed after the "
                 "study was read: restore it, or run or submit the study again"
@@ -145,15 +207,26 @@ def find_change(trial: Trial, stored: WorkloadRecord) -> str:
     current, earlier = set(today.files.values()), set(stored.files.values())
     for name, sha256 in stored.files.items():
         is_written = not sha256 or today.files.get(name) == ""
-        if not (is_written or sha256 in current or sha256 == _hash(project / name)):
+        if not (
+            is_written
+            or sha256 in current
+            or workload_files.has_hash(project / name, sha256)
+        ):
             return f"{printable(name)} has changed"
     for name in today.built if stored.has_files else ():
         if today.files[name] not in earlier and name not in stored.files:
             return f"the workload now reads {printable(name)}"
-    if part := _compare_fingerprints(stored, today):
-        _check_reproducible(structs.replace(trial, seed=stored.seed), today)
-        return f"the workload differs in its {part}"
-    return ""
+    part = _compare_fingerprints(stored, today)
+    clauses = _list_differences(stored, today)
+    if part or clauses:
+        volatile = _list_volatile(structs.replace(trial, seed=today.seed), today)
+        clauses = [clause for clause in clauses if clause not in volatile]
+    if part:
+        clauses.append(f"the workload differs in its {part}")
+    if not clauses:
+        return ""
+    edited = _list_changed(stored.named_files, today.named_files)
+    return printable(f"{edited[0]} has changed" if edited else clauses[0])
 
 
 def convert_fingerprint(stored: Trial, samples: SampleFingerprint) -> WorkloadRecord:
@@ -179,12 +252,26 @@ def _take_fingerprint(trial: Trial) -> WorkloadRecord:
     with opened_files.observe(opened_files.of_problem(trial)):
         first, summaries["samples"] = extras.summarize_samples()
         losses = extras.compute_initial_losses()
+        held = getattr(problem, "held_data", held_data.HeldData())
         if isinstance(problem, PluginProblem):
+            before = held_data.summarize(problem.attributes()).parts
             with problem.preserve_state():
                 first = fingerprint.fingerprint(problem, trial.problem.batch)["data"]
+            held = held_data.summarize(problem.attributes())
+            # Whatever a gradient changes is not data.
+            parts = {k: x for k, x in held.parts.items() if before.get(k) == x}
+            held = held._replace(parts=parts)
+    observed = opened_files.of_problem(trial)
     initial = fingerprint.summarize_array(to_host(problem.initial()))
     summaries |= {_name_first_samples(trial): first, "initial model": [initial]}
-    return WorkloadRecord(trial.seed, summaries=summaries, losses=losses)
+    return WorkloadRecord(
+        trial.seed,
+        summaries=summaries,
+        losses=losses,
+        data=dict(held.parts),
+        native_files=workload_files.sign_held(held.files, trial, observed),
+        named_files=workload_files.sign_files(workload_files.list_named(trial), trial),
+    )
 
 
 def _compare_fingerprints(first: WorkloadRecord, second: WorkloadRecord) -> str:
@@ -199,104 +286,63 @@ def _compare_fingerprints(first: WorkloadRecord, second: WorkloadRecord) -> str:
     return ""
 
 
-def _check_reproducible(trial: Trial, today: WorkloadRecord) -> None:
-    """Build a problem once more, where possible in a new interpreter, as a rank does.
+def _list_differences(first: WorkloadRecord, second: WorkloadRecord) -> list[str]:
+    """Return a clause for each difference in the data and in the optimizer."""
+    clauses = []
+    for name in _list_changed(first.native_files, second.native_files):
+        clauses.append(f"{name} has changed")
+    for name, summary in first.data.items():
+        if not summary.matches(second.data.get(name, summary)):
+            clauses.append(f"the workload differs in its data {name}")
+    for key in _list_changed(first.optimizer, second.optimizer):
+        clauses.append(f"the optimizer's {key} has changed")
+    before, now = first.optimizer_steps, second.optimizer_steps
+    if before and now and not np.allclose(before, now, 0, STEP_TOLERANCE * before[0]):
+        clauses.append("the optimizer takes other steps")
+    return clauses
 
-    That also exposes random numbers that are drawn on import, and the order of a set.
+
+def _list_changed(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
+    return [name for name, value in first.items() if second.get(name, value) != value]
+
+
+def _list_volatile(trial: Trial, today: WorkloadRecord) -> list[str]:
+    """Return the `_list_differences` from a second build, such as scratch arrays.
+
+    Where possible, it runs in a new interpreter, as a rank does. That also exposes
+    random numbers that are drawn on import, and the order of a set.
     """
-    if identify(trial) in _confirmed:
-        return
-    problem_cache.release()
-    if environment.is_rank():  # forking is unsafe
-        second = _take_fingerprint(trial)
-    else:
-        with environment.scratch_folder() as folder:
-            subprocess.run(
-                [sys.executable, "-P", "-m", __name__, str(folder / "record")],
-                input=trial.to_json().encode(),
-                env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
-                capture_output=True,
-                check=False,  # the trials report an error of the build
-            )
-            second = workload_record.read(folder / "record") or today
-    if part := _compare_fingerprints(today, second):
-        raise ConfigError(
-            f"the workload differs in its {part} between two builds with the same "
-            "seed, so its trials cannot be compared: seed every random number "
-            "generator, draw nothing on import, and sort sets and listings of files"
-        )
-    _confirmed.add(identify(trial))
-
-
-def _hash_opened_files(
-    trial: Trial, digests: Sequence[str]
-) -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return `WorkloadRecord.files` and `built` of the builds so far."""
-    observed = [opened_files.of_problem(trial), *loader.list_opened(digests)]
-    project = find_project(trial)
-    written = {path for each in observed for path in each.written}
-    built = {path for each in observed for path in each.built}
-    paths = {path for each in observed for path in each.read}
-    paths = set(_select_own(paths, trial, project))
-    types = Counter(path.suffix for path in paths - written)
-    sample_types = Counter(path.suffix for path in paths - written - built)
-
-    hashes, single, folders = {}, [], set()
-    for path in sorted(paths):
-        name, is_code = name_file(path, project), path.suffix == ".py"
-        is_sample = path not in built and sample_types[path.suffix] > 1
-        if path in written:
-            hashes[name] = ""
-        elif not is_code and (is_sample or types[path.suffix] > MAX_SINGLE_FILES):
-            folders.add(path.with_name(f"*{path.suffix}"))
+    key = identify(trial), _identify_optimizer(trial)
+    # One seed shows what differs between builds.
+    if key not in _volatile:
+        problem_cache.release()
+        if environment.is_rank():  # forking is unsafe
+            second = _add_optimizer(trial, _take_fingerprint(trial))
         else:
-            hashes[name] = _hash(project / name)
-            if path in built and not is_code:
-                single.append(name)
-    for pattern in _thin(sorted(folders), MAX_FOLDERS):
-        hashes[name_file(pattern, project)] = _hash(pattern)
-    return hashes, tuple(single)
-
-
-def _select_own(paths: set[Path], trial: Trial, project: Path) -> Iterator[Path]:
-    """Yield the files of the user's whose content the trial's id does not cover."""
-    covered = set()
-    for source in trial.sources.values():
-        covered |= {Path(source.place), *locate_stored(source).values()}
-    for file in trial.inputs:
-        if path := inputs.resolve(input_files.apply_redirects(file.path), trial):
-            covered.add(path.resolve())
-    for path in paths:
-        name = name_file(path, project)
-        # Libraries keep their settings, tokens and caches in hidden folders.
-        is_foreign = name.startswith(SYSTEM_FOLDERS) or (
-            name[0] == "/" and "/." in name
-        )
-        if is_foreign or not dependencies.is_user_file(str(path), str(project)):
-            continue
-        real = path.resolve()
-        if real.is_file() and covered.isdisjoint((real, *real.parents)):
-            yield path
-
-
-def _hash(path: Path) -> str:
-    """Return the hash of a file, or of the files that ``*.SUFFIX`` stands for."""
-    with suppress(OSError):
-        if not path.name.startswith("*"):
-            return input_files.content_hash(path) or "missing"
-        members = sorted(x for x in path.parent.iterdir() if x.suffix == path.suffix)
-        parts = [member.name for member in members]
-        parts += map(input_files.content_hash, _thin(members, MAX_FOLDER_FILES))
-        return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()
-    return "missing"
-
-
-def _thin(paths: Sequence[Path], limit: int) -> Sequence[Path]:
-    """Return at most `limit` evenly spaced paths."""
-    return paths[:: math.ceil(len(paths) / limit) or 1]
+            with environment.scratch_folder() as folder:
+                subprocess.run(
+                    [sys.executable, "-P", "-m", __name__, str(folder / "record")],
+                    input=trial.to_json().encode(),
+                    env=os.environ
+                    | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+                    capture_output=True,
+                    check=False,  # the trials report an error of the build
+                )
+                second = workload_record.read(folder / "record") or today
+        if part := _compare_fingerprints(today, second):
+            raise ConfigError(
+                f"the workload differs in its {part} between two builds with the same "
+                "seed, so its trials cannot be compared: seed every random number "
+                "generator, draw nothing on import, and sort sets and listings of files"
+            )
+        absent = dict.fromkeys(today.data, held_data.DataSummary(-1))
+        second = structs.replace(second, data=absent | second.data)
+        _volatile[key] = _list_differences(today, second)
+    return _volatile[key]
 
 
 if __name__ == "__main__":
     _trial = Trial.from_json(sys.stdin.read())
     loader.trust(_trial.sources)
-    workload_record.write(Path(sys.argv[1]), _take_fingerprint(_trial))
+    _record = _add_optimizer(_trial, _take_fingerprint(_trial))
+    workload_record.write(Path(sys.argv[1]), _record)

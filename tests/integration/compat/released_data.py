@@ -127,7 +127,10 @@ OTHER_FORMATS = {
     "record of input fingerprints": {
         1: ("data-records-2", "results/table/input-fingerprints.json")
     },
-    "record of a workload": {1: ("workload-1", "results/workload.json")},
+    "record of a workload": {
+        1: ("workload-1", "results/workload.json"),
+        2: ("workload-2", "results/workload.json"),
+    },
     "record of simulated seeds": {
         1: ("seeds-1", "results/seeds.json"),
         2: ("seeds-2", "results/seeds.json"),

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import tarfile
 from pathlib import Path
 
 import h5py
@@ -10,14 +11,16 @@ import pytest
 from msgspec import structs
 
 import dsgd_bench as db
+from dsgd_bench.cli import dispatch
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io import input_files
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.batch import SlurmSpec
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import driver, plan
-from dsgd_bench.study.reuse import review, rule, workloads
+from dsgd_bench.study.reuse import review, rule, workload_files, workloads
 from dsgd_bench.study.reuse.rule import Venue
 from dsgd_bench.sweep.stages import Batch, Purpose
 from dsgd_bench.trace import revision
@@ -86,7 +89,7 @@ def simulate(**changes):
     [
         ("scale.txt", "scale.txt has changed"),
         ("corpus/y.txt", "corpus/y.txt has changed"),
-        ("offset.h5", "the workload differs in its gradients"),
+        ("offset.h5", "offset.h5 has changed"),
     ],
 )
 def test_an_edit_repeats_the_trial_and_undoing_it_restores_it(name, reason, capsys):
@@ -161,6 +164,73 @@ def test_an_earlier_trace_is_judged_by_its_fingerprint_and_then_gets_a_record():
 
 
 @pytest.mark.usefixtures("project")
+def test_a_record_of_format_1_counts_and_is_completed():
+    Path("own.py").write_text(PLUGIN + "open('.env').close()")
+    Path(".env").write_text("HF_TOKEN=first\n")
+    first = simulate()
+    (path,) = Path("results").rglob("workload.json")
+    record = json.loads(path.read_text())
+    record["files"][".env"] = input_files.content_hash(Path(".env"))
+    path.write_text(json.dumps(record | {"dsgd_format": 1, "data": {}}))
+    assert simulate() == first
+    assert json.loads(path.read_text())["data"] == record["data"] != {}
+    Path(".env").write_text("HF_TOKEN=second\n")
+    assert simulate() == first
+
+
+@pytest.mark.usefixtures("project")
+def test_a_changed_credential_in_a_file_repeats_nothing(capsys):
+    Path("own.py").write_text(PLUGIN + "open('.env').close()")
+    Path(".env").write_text("export HF_TOKEN=first\nPAD_TOKEN=a\n")
+    first = simulate()
+    Path(".env").write_text("PAD_TOKEN=a\nHF_TOKEN='second'\nWANDB_API_KEY=3f\n")
+    assert simulate() == first
+    Path(".env").write_text("PAD_TOKEN=b\n")
+    simulate()
+    assert "must run again, because .env has changed" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("project", "no_figures")
+def test_a_changed_credential_in_an_argument_repeats_nothing_and_stays_private():
+    arguments = 'hf_token="", url="", pad_token="", corpus'
+    Path("own.py").write_text(PLUGIN.replace("*, corpus", f"*, {arguments}"))
+
+    def sign_in(word):
+        url = f"https://ada:{word}@data.invalid/rows"
+        return {"problem.hf_token": word, "problem.url": url, "problem.pad_token": "a"}
+
+    first = simulate(**sign_in("sesame1"))
+    assert simulate(**sign_in("sesame2")) == first
+    simulate(**sign_in("sesame2") | {"study.ranks": 3})  # this trial stores both
+    assert dispatch.main(["bundle", "results", "--out=all.tar.gz"]) == 0
+    assert dispatch.main(["verify", "all.tar.gz"]) == 0
+    with tarfile.open("all.tar.gz") as bundle:
+        contents = [bundle.extractfile(x).read() for x in bundle if x.isfile()]
+    assert any(b"first_path" in content for content in contents)
+    assert not any(b"sesame" in content for content in contents)
+    assert simulate(**sign_in("sesame2") | {"problem.pad_token": "b"}) != first
+
+
+@pytest.mark.usefixtures("project")
+def test_new_ids_are_explained_by_their_file_or_setting(capsys):
+    def explain(**changes):
+        simulate(**changes)
+        lines = capsys.readouterr().err.splitlines()
+        return [line.partition("because ")[2] for line in lines if "because" in line]
+
+    Path("helper.py").touch()
+    Path("own.py").write_text(PLUGIN + "import helper")
+    assert explain() == []
+    Path("helper.py").write_text("# a comment")
+    assert explain() == ["helper.py has changed"]
+    Path("own.py").write_text(PLUGIN + "import helper  # a comment")
+    assert explain() == ["own.py has changed"]
+    assert explain(**{"optimizer.lr": 0.003}) == ["optimizer.lr has changed"]
+    assert explain() == explain(**{"study.ranks": 3}) == []
+
+
+@pytest.mark.usefixtures("project")
 def test_trials_of_other_commands_do_not_join_the_new_answer():
     simulate(**{"study.ranks": 3})
     Path("scale.txt").write_text("3.0")
@@ -184,7 +254,7 @@ def test_data_beside_the_system_folders_are_the_users(monkeypatch):
     own = {Path("/usr/workspace/ada/y.txt"), Path("/library/y.txt")}
     system = {Path("/usr/share/zoneinfo/UTC"), Path("/lib/libm.so")}
     monkeypatch.setattr(Path, "is_file", lambda _: True)
-    assert set(workloads._select_own(own | system, trial, Path("/project"))) == own
+    assert set(workload_files._select_own(own | system, trial, Path("/project"))) == own
 
 
 @pytest.fixture
@@ -232,6 +302,34 @@ def test_versions_and_nodes_are_compared_where_the_trial_runs(measured):
         file.attrs["dsgd_provenance"] = json.dumps(facts)
     assert rule.find_change(trial, folder, Venue(CLUSTER, is_remote=True)) == ""
     assert rule.find_change(trial, folder, Venue(CLUSTER)).startswith("mpi4py was 1.0")
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "reason"),
+    [
+        ({"UCX_TLS": "rc"}, {"UCX_TLS": "tcp"}, 'UCX_TLS was "rc" and is now "tcp"'),
+        ({}, {"NCCL_ALGO": "Tree"}, 'NCCL_ALGO was unset and is now "Tree"'),
+        ({"FI_PROVIDER": "tcp"}, {}, 'FI_PROVIDER was "tcp" and is now unset'),
+        ({"UCX_MEM_EVENTS": "n", "MPIR_CVAR_CH3_INTERFACE_HOSTNAME": "a"}, {}, ""),
+        (
+            {"OMPI_MCA_orte_tmpdir_base": "/tmp", "OMPI_MCA_mpi_oversubscribe": "1"},
+            {},
+            "",
+        ),
+        ({}, {"NCCL_DEBUG": "INFO", "UCX_AUTH_TOKEN": "new"}, ""),
+    ],
+)
+def test_tuning_variables_of_the_shell_count(
+    measured, before, now, reason, monkeypatch
+):
+    trial, folder = measured
+    with h5py.File(folder.trace, "r+") as file:
+        facts = json.loads(file.attrs["dsgd_provenance"]) | {"environment": before}
+        file.attrs["dsgd_provenance"] = json.dumps(facts)
+    monkeypatch.setattr(os, "environ", now)
+    for venue in Venue(CLUSTER, "aa"), Venue(CLUSTER, is_remote=True):
+        change = rule.find_change(trial, folder, venue)
+        assert change.removeprefix("the variable ") == reason
 
 
 def test_submit_leaves_a_stale_trial_to_its_job_and_restores_it_later(measured):
