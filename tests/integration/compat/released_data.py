@@ -1,7 +1,11 @@
 """Access to the stored data in ``data/``."""
 
 import tarfile
+import tomllib
 from pathlib import Path
+
+from dsgd_bench.config.cells.resolve import with_values
+from dsgd_bench.config.to_toml import format_tables
 
 DATA = Path(__file__).parent / "data"
 
@@ -195,12 +199,28 @@ RAISED_RULES = {
 def unpack(version, folder):
     """Unpack the data that `version` has written into `folder`, and return it.
 
-    The user's study files get today's keys, as the changelog's upgrade steps ask.
+    The user's study files get today's keys, and keep their trials, as the changelog's
+    upgrade steps describe.
     """
     with tarfile.open(DATA / f"{version}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     for path in Path(folder).glob("*.toml"):
         if "tuned" not in path.name:  # a tuned study is stored data
             text = path.read_text().replace("copies = ", "snapshots = ")
-            path.write_text(text.replace("biased = true", "weights = false"))
+            text = text.replace("biased = true", "weights = false")
+            path.write_text(with_former_defaults(text))
     return folder
+
+
+def with_former_defaults(text):
+    """Return a study that writes the defaults of 0.14.0 where today's would differ."""
+    tables = tomllib.loads(text)
+    if "algorithm" not in tables or "benchmark" in tables:
+        return text
+    former = {"measure.average_window": 0}
+    compute = tables.get("compute")
+    is_padded = isinstance(compute, dict) and compute.get("mode") == "emulated"
+    if is_padded and not ({"network", "large_messages"} & tables.keys()):
+        rule = "added" if compute.get("parameters") else "partly-included"
+        former["compute.update"] = rule
+    return format_tables(with_values(tables, former))
