@@ -702,9 +702,9 @@ def released_checkpoints_resume(folder):
 
 
 def gossip_raises_only_the_trainers_default_clipping(folder):
-    def train(algorithm, max_grad_norm, **settings):
+    def train(algorithm, threshold, **settings):
         run = Run(folder / algorithm, algorithm, settings)
-        options = {"max_grad_norm": max_grad_norm, "save_strategy": "no"}
+        options = {"max_grad_norm": threshold, "save_strategy": "no"}
         runs.create_trainer(run, eval_strategy="no", **options).train()
         return weights(run.model)
 
