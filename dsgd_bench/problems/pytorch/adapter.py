@@ -43,7 +43,6 @@ from dsgd_bench.problems.base import (
     Evaluation,
     ProblemExtras,
     ReadyCallback,
-    WorkloadSettings,
 )
 from dsgd_bench.problems.data import LabeledData
 from dsgd_bench.problems.divergence import is_divergence
@@ -87,7 +86,7 @@ from dsgd_bench.problems.pytorch.task import (
     Task,
     split_evenly,
 )
-from dsgd_bench.problems.pytorch.workload_loader import build_workload
+from dsgd_bench.problems.pytorch.workload_loader import build_workload, read_settings
 from dsgd_bench.problems.pytorch.workload_task import (
     FULL_BATCHES,
     PRIVATE_RANDOMNESS,
@@ -255,9 +254,7 @@ class TorchProblem(ProblemExtras):
                 build_workload, name, arguments, self._seed, self.dtype.name
             )
             workload, code = source()
-            self.workload_settings = WorkloadSettings(
-                workload.optimizer or "", workload.batch or 0
-            )
+            self.workload_settings = read_settings(workload)
             if self._usage.summarizes_data:
                 parts = "train", "validation", "labels", "collate"
                 with code.project:  # its paths may be relative

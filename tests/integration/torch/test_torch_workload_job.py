@@ -1,0 +1,85 @@
+"""The user's job in a workload: its optimizer instance, loaders and step settings."""
+
+from pathlib import Path
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.errors import ConfigError
+from dsgd_bench.study import experiments, optimizer_fit
+
+pytest.importorskip("torch", reason="PyTorch is not installed")
+
+pytestmark = pytest.mark.slow
+
+SOURCE = """
+import torch
+
+def make(width: int = 1):
+    data = torch.utils.data.TensorDataset(torch.randn(64, 3), torch.randn(64, width))
+    model, loss = torch.nn.Linear(3, width), torch.nn.MSELoss()
+    loader = torch.utils.data.DataLoader(data, 4, shuffle=True)
+    return dict(model=model, train=loader, loss=loss, {fields})
+"""
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def read_sweep(fields, changes=()):
+    Path("model.py").write_text(SOURCE.format(fields=fields))
+    keys = {"problem.workload": "model.py:make", "study.ranks": 2}
+    return db.read_study("sweep", keys | {"forms.large_model": True} | dict(changes))
+
+
+def list_jobs(study):
+    return {
+        (x.rank_batch, x.compute.accumulation, x.compute.precision, x.optimizer.clip)
+        for x in study.trials
+    }
+
+
+@pytest.mark.parametrize("precision", ["bfloat16", "tf32"])
+def test_the_fields_are_the_defaults_of_a_sweep(precision):
+    study = read_sweep(f"accumulation=3, precision={precision!r}, clip=0.5, ranks=2")
+    assert study.tables["study"]["reference_ranks"] == 2
+    multiples = [(4, 3 * 2**power, precision, 0.5) for power in range(6)]
+    assert set(multiples[:4]) <= list_jobs(study) <= set(multiples)
+
+
+def test_written_keys_override_the_fields():
+    changes = {
+        "compute.accumulation": 2,
+        "compute.precision": "float32",
+        "optimizer.clip": 0,
+        "study.reference_ranks": 4,
+    }
+    study = read_sweep("accumulation=3, precision='tf32', clip=0.5, ranks=2", changes)
+    assert study.tables["study"]["reference_ranks"] == 4
+    assert list_jobs(study) == {(4, 2, "float32", 0)}
+
+
+def test_the_search_starts_at_the_rate_of_an_optimizer_instance():
+    study = read_sweep("optimizer=torch.optim.AdamW(model.parameters(), 0.03)")
+    study = optimizer_fit.with_families(study)
+    (reference,) = experiments.read_experiment(study).references
+    optimizer = reference.trial.optimizer
+    assert (optimizer.kind, optimizer.lr) == ("workload", 0.03)
+    assert optimizer.family == "adamw"
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ("accumulation=0", "accumulation = 0.*positive integer"),
+        ("steps=1.5", "steps = 1.5.*positive integer"),
+        ("clip=-1", "clip = -1"),
+        ("precision='float16'", "'float16': give \"bfloat16\""),
+        ("clip=width", "differ in their clip.*--set optimizer.clip"),
+    ],
+)
+def test_invalid_fields_are_rejected(fields, message):
+    with pytest.raises(ConfigError, match=message):
+        read_sweep(fields, {"problem.width": [1, 2]})
