@@ -2,7 +2,7 @@
 //
 // This file is appended to `kernels.cu` and compiled with it. Encoded buffers are aligned
 // to 4 bytes, or to 2 in the 16-bit formats. Vectors may be slices that start at any
-// element, so these kernels do not use vectorized loads or stores.
+// element. Only the 16-bit formats use vectorized loads and stores.
 
 using Bits = unsigned long long;
 
@@ -51,46 +51,106 @@ __device__ float from_half(unsigned bits)
     return bits >> 15 ? -magnitude : magnitude;
 }
 
-template <typename T>
-__global__ void write_bfloat16(Index n, const T* x, unsigned short* encoded)
+using Short = unsigned short;
+
+// Either of the 16-bit formats, for elements of type T.
+template <typename T> struct SixteenBits {
+    bool is_half;
+
+    __device__ Short encode(T x) const { return is_half ? half_of(x) : bfloat16_of(x); }
+    __device__ T decode(Short p) const { return is_half ? from_half(p) : from_bfloat16(p); }
+
+    __device__ void write(Index n, const T* x, Short* encoded) const
+    {
+        const auto f = [form = *this](Index, T x, Short& p) { p = form.encode(x); };
+        for_each<T>(n, f, In<T>{x}, Out<Short>{encoded});
+    }
+
+    __device__ void read(Index n, const Short* encoded, T* x) const
+    {
+        const auto f = [form = *this](Index, T& x, Short p) { x = form.decode(p); };
+        for_each<T>(n, f, Out<T>{x}, In<Short>{encoded});
+    }
+
+    __device__ void add(Index n, const Short* encoded, T weight, T* x) const
+    {
+        const SixteenBits form = *this;
+        const auto f = [=](Index, T& x, Short p) { x += weight * form.decode(p); };
+        for_each<T>(n, f, InOut<T>{x}, In<Short>{encoded});
+    }
+};
+
+template <typename T> __global__ void write_bfloat16(Index n, const T* x, Short* encoded)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        encoded[i] = bfloat16_of(x[i]);
+    SixteenBits<T>{false}.write(n, x, encoded);
+}
+
+template <typename T> __global__ void read_bfloat16(Index n, const Short* encoded, T* x)
+{
+    SixteenBits<T>{false}.read(n, encoded, x);
 }
 
 template <typename T>
-__global__ void read_bfloat16(Index n, const unsigned short* encoded, T* x)
+__global__ void add_bfloat16(Index n, const Short* encoded, double weight, T* x)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        x[i] = from_bfloat16(encoded[i]);
+    SixteenBits<T>{false}.add(n, encoded, weight, x);
+}
+
+template <typename T> __global__ void write_half(Index n, const T* x, Short* encoded)
+{
+    SixteenBits<T>{true}.write(n, x, encoded);
+}
+
+template <typename T> __global__ void read_half(Index n, const Short* encoded, T* x)
+{
+    SixteenBits<T>{true}.read(n, encoded, x);
 }
 
 template <typename T>
-__global__ void add_bfloat16(Index n, const unsigned short* encoded, double weight, T* x)
+__global__ void add_half(Index n, const Short* encoded, double weight, T* x)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        x[i] += T(weight) * T(from_bfloat16(encoded[i]));
+    SixteenBits<T>{true}.add(n, encoded, weight, x);
 }
 
+// p <- Q(share x); x <- x - copies p, where Q rounds to 16 bits
 template <typename T>
-__global__ void write_half(Index n, const T* x, unsigned short* encoded)
+__global__ void extract_rounded(Index n, Index is_half, T* x, Short* encoded, double share_,
+                                double copies_)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        encoded[i] = half_of(x[i]);
+    const SixteenBits<T> form{is_half != 0};
+    const T share = share_, copies = copies_;
+    const auto f = [=](Index, T& x, Short& p) {
+        p = form.encode(x * share);
+        x -= copies * form.decode(p);
+    };
+    for_each<T>(n, f, InOut<T>{x}, Out<Short>{encoded});
 }
 
+// x <- x - Q(x) + p
 template <typename T>
-__global__ void read_half(Index n, const unsigned short* encoded, T* x)
+__global__ void replace_rounded(Index n, Index is_half, T* x, const Short* encoded)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        x[i] = from_half(encoded[i]);
+    const SixteenBits<T> form{is_half != 0};
+    const auto f = [=](Index, T& x, Short p) {
+        x = x - form.decode(form.encode(x)) + form.decode(p);
+    };
+    for_each<T>(n, f, InOut<T>{x}, In<Short>{encoded});
 }
 
+// Split the sum of all three vectors into two rounded halves and a remainder.
 template <typename T>
-__global__ void add_half(Index n, const unsigned short* encoded, double weight, T* x)
+__global__ void average_rounded(Index n, Index is_half, T* remainder, Short* own,
+                                Short* remote)
 {
-    for (Index i = thread_index(); i < n; i += grid_size())
-        x[i] += T(weight) * T(from_half(encoded[i]));
+    const SixteenBits<T> form{is_half != 0};
+    const auto f = [=](Index, T& rest, Short& own, Short& remote) {
+        rest = rest + form.decode(own) + form.decode(remote);
+        remote = form.encode(rest * T(0.5));
+        rest -= form.decode(remote);
+        own = form.encode(rest);
+        rest -= form.decode(own);
+    };
+    for_each<T>(n, f, InOut<T>{remainder}, InOut<Short>{own}, InOut<Short>{remote});
 }
 
 // --- sign compression: a float32 scale, then one bit per element, most significant first

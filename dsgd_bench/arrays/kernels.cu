@@ -12,21 +12,23 @@ using Index = long long;
 
 // --- elementwise kernels, with 16-byte loads and stores where alignment allows
 
-template <typename T> struct alignas(16) Pack {
-    static constexpr int width = 16 / sizeof(T);
+template <typename T, int width> struct alignas(width * sizeof(T)) Pack {
     T item[width];
 };
 
 // Access modes of a kernel's vectors. Write-only vectors are not loaded.
 template <typename T> struct In {
+    using Element = T;
     static constexpr bool read = true, written = false;
     const T* data;
 };
 template <typename T> struct Out {
+    using Element = T;
     static constexpr bool read = false, written = true;
     T* data;
 };
 template <typename T> struct InOut {
+    using Element = T;
     static constexpr bool read = true, written = true;
     T* data;
 };
@@ -46,9 +48,9 @@ __device__ void put(A vector, Index start, Index k, const P& value)
         reinterpret_cast<P*>(vector.data + start)[k] = value;
 }
 
-template <typename T> __device__ int misalignment(const T* data)
+template <typename T> __device__ int misalignment(const T* data, int width)
 {
-    return static_cast<int>(reinterpret_cast<unsigned long long>(data) % 16 / sizeof(T));
+    return static_cast<int>(reinterpret_cast<unsigned long long>(data) / sizeof(T) % width);
 }
 
 __device__ Index thread_index()
@@ -62,14 +64,14 @@ __device__ Index grid_size()
 }
 
 // Call f(i, element i of each vector) for every i < n. Elements between a scalar head and
-// tail are processed in 16-byte packs. If the vectors have different offsets from 16-byte
-// alignment, all elements are processed as scalars.
+// tail are processed in packs, which take 16 bytes of the first vector, of type T. If the
+// vectors have different offsets from a pack's alignment, all elements are scalars.
 template <typename T, typename F, typename First, typename... Rest>
 __device__ void for_each(Index n, F f, First first, Rest... rest)
 {
-    constexpr int width = Pack<T>::width;
-    const int offset = misalignment(first.data);
-    const bool packed = (true && ... && (misalignment(rest.data) == offset));
+    constexpr int width = 16 / sizeof(T);
+    const int offset = misalignment(first.data, width);
+    const bool packed = (true && ... && (misalignment(rest.data, width) == offset));
     Index head = packed ? (width - offset) % width : n;
     if (head > n)
         head = n;
@@ -82,8 +84,8 @@ __device__ void for_each(Index n, F f, First first, Rest... rest)
         return [=](auto... vectors) { (put(vectors, head, k, values), ...); };
     };
     for (Index k = thread_index(); k < packs; k += grid_size())
-        pack(k, get<Pack<T>>(first, head, k), get<Pack<T>>(rest, head, k)...)(
-            first, rest...);
+        pack(k, get<Pack<T, width>>(first, head, k),
+             get<Pack<typename Rest::Element, width>>(rest, head, k)...)(first, rest...);
 
     const auto single = [&](Index i, auto... values) {
         f(i, values...);
@@ -91,7 +93,8 @@ __device__ void for_each(Index n, F f, First first, Rest... rest)
     };
     for (Index k = thread_index(); k < head + n - tail; k += grid_size()) {
         const Index i = k < head ? k : tail + k - head;
-        single(i, get<T>(first, 0, i), get<T>(rest, 0, i)...)(first, rest...);
+        single(i, get<T>(first, 0, i), get<typename Rest::Element>(rest, 0, i)...)(
+            first, rest...);
     }
 }
 

@@ -64,6 +64,9 @@ TYPED_KERNELS = (
     "write_half",
     "read_half",
     "add_half",
+    "extract_rounded",
+    "replace_rounded",
+    "average_rounded",
     "write_signs",
     "read_signs",
     "add_signs",
@@ -336,6 +339,25 @@ class Kernels:
     def add_half(self, encoded: Bytes, weight: float, out: Array) -> None:
         """Add `weight` times the decoded output of `write_half` to `out`."""
         self._launch_elementwise("add_half", out, encoded, float(weight), out)
+
+    def extract_rounded(
+        self, name: str, x: Array, encoded: Bytes, share: float, copies: float
+    ) -> None:
+        """Move a rounded share out of `x`; see `SixteenBitFormat.extract`."""
+        arguments = int(name == "float16"), x, encoded, float(share), float(copies)
+        self._launch_elementwise("extract_rounded", x, *arguments)
+
+    def replace_rounded(self, name: str, x: Array, encoded: Bytes) -> None:
+        """Compute ``x <- x - Q(x) + p``; see `SixteenBitFormat.replace_rounded`."""
+        arguments = int(name == "float16"), x, encoded
+        self._launch_elementwise("replace_rounded", x, *arguments)
+
+    def average_rounded(
+        self, name: str, own: Bytes, remote: Bytes, remainder: Array
+    ) -> None:
+        """Average two encoded vectors; see `SixteenBitFormat.average_pair`."""
+        arguments = int(name == "float16"), remainder, own, remote
+        self._launch_elementwise("average_rounded", remainder, *arguments)
 
     def write_signs(self, x: Array, encoded: Bytes) -> None:
         """Encode the mean absolute value and the sign of each element."""

@@ -6,6 +6,7 @@ import numpy as np
 
 from dsgd_bench.arrays.codecs import codec_kernels
 from dsgd_bench.arrays.compiled import host_kernels
+from dsgd_bench.arrays.dispatch import gpu_kernels
 from dsgd_bench.arrays.host_codecs import Bytes
 from dsgd_bench.arrays.updates import norm
 from dsgd_bench.arrays.vectors import Array, blocks, on_gpu
@@ -92,15 +93,20 @@ class SixteenBitFormat:
             x, encoded, share, copies
         ):
             return
-        is_whole = on_gpu(x) and share == 1.0  # it needs no temporary
-        for part in [slice(0, x.size)] if is_whole else pieces(x):
+        if on_gpu(x):
+            gpu_kernels().extract_rounded(self.name, x, encoded, share, copies)
+            return
+        for part in blocks(x):
             block, out = x[part], encoded[byte_range(part)]
             self.encode(block if share == 1.0 else block * share, out)
             self.add(out, -copies, block)
 
     def replace_rounded(self, x: Array, encoded: Bytes) -> None:
-        """Keep the rounding error of the host vector `x`, and add `encoded` to it."""
+        """Keep the rounding error of `x`, and add `encoded` to it."""
         if self.is_compiled and host_kernels.replace_bfloat16(x, encoded):
+            return
+        if on_gpu(x):
+            gpu_kernels().replace_rounded(self.name, x, encoded)
             return
         for part in blocks(x):
             self.extract(x[part], encoded_like(x[part]))
@@ -146,11 +152,14 @@ class SixteenBitFormat:
                 self.decode(encoded, view)
 
     def average_pair(self, own: Bytes, remote: Bytes, remainder: Array) -> None:
-        """Average two encoded host vectors, and conserve their sum with `remainder`.
+        """Average two encoded vectors, and conserve their sum with `remainder`.
 
         `remote` gets the rounded half of the sum of all three, `own` the rounded rest,
         and `remainder` the error of that. The compiled kernels need a single pass.
         """
+        if on_gpu(remainder):
+            gpu_kernels().average_rounded(self.name, own, remote, remainder)
+            return
         if self.name == "float16":
             is_done = host_kernels.average_half_pair(own, remote, remainder)
         else:

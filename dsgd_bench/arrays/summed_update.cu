@@ -4,6 +4,7 @@
 
 // A vector that a launch lacks. It reads as zero; its address only gives an alignment.
 template <typename T> struct Absent {
+    using Element = T;
     static constexpr bool read = false, written = false;
     const T* data;
 };

@@ -77,6 +77,10 @@ PIPELINE_DEPTH = 4
 so that the link never idles for a round trip. Within a node, a single block is faster
 because it stays in cache."""
 
+GPU_BLOCKS, GPU_BLOCK_UNIT = 16, 1024
+"""Blocks in which a replica in GPU memory is fetched, and the elements of which their
+length is a multiple. Each block costs a synchronization."""
+
 BACK_OFF_FRACTION = 0.05
 """Back-off after holding contended locks, as a fraction of the holding time. It applies
 before two locks are next acquired, and outlasts a lock attempt on any network."""
@@ -152,10 +156,12 @@ class ReplicaBase(CollectiveResource):
         sample = self._ledger.checked_elements
         if sample is not None and self.HAS_LOCKS and not on_gpu(self._local):
             self._checksums = ReplicaChecksums(fabric, self._local, sample)
-        # the scratch buffer of each block, by pipeline depth; IPC windows are mapped
-        parts = () if on_gpu(self._local) else blocks(self._local)
+        # the scratch buffer of each block, by pipeline depth
+        self._parts = parts = self._split_for_transfer()
         max_depth = min(PIPELINE_DEPTH, len(parts))
-        scratch = [self._scratch, *(Scratch(self._local) for _ in range(max_depth - 1))]
+        scratch = [] if on_gpu(self._local) else [self._scratch]
+        while len(scratch) < max_depth:
+            scratch.append(Scratch(self._local[parts[0]]))
         self._blocks = {
             depth: [
                 (part, scratch[index % min(depth, max_depth)][part])
@@ -167,6 +173,17 @@ class ReplicaBase(CollectiveResource):
         self._steps = state.step  # local gradients applied to this rank's replica
         self._overlapped = CommunicationThread(fabric)
         fabric.barrier()  # no replica may be read before it is initialized
+
+    def _split_for_transfer(self) -> Sequence[slice]:
+        """Return the blocks in which a replica is fetched; none if no GPU needs any."""
+        if not on_gpu(self._local):
+            return blocks(self._local)
+        mapped = map(self._models.within_reach, range(self._fabric.size))
+        if all(vector is not None for vector in mapped):
+            return ()
+        size = self._local.size
+        length = GPU_BLOCK_UNIT * -(-size // (GPU_BLOCK_UNIT * GPU_BLOCKS))
+        return [slice(at, min(at + length, size)) for at in range(0, size, length)]
 
     def _create_window(self, x: Array) -> VectorWindow:
         """Create the window that exposes this rank's model, and fill it with `x`."""

@@ -11,27 +11,27 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array, finish
 from dsgd_bench.exchanges.sixteen_bit.fabric import CONVERSION_PASSES, SixteenBitFabric
-from dsgd_bench.exchanges.sixteen_bit.host_link import HostLink
+from dsgd_bench.exchanges.sixteen_bit.window_codec import WindowCodec
 from dsgd_bench.exchanges.sums.sum_slots import SumSlots
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.step_timers import STREAMS_PER_PASS
 
 
 class SixteenBitSumSlots(SumSlots):
-    """One slot in host memory that holds a rounded sum."""
+    """One slot that holds a rounded sum."""
 
     streams = 2 * CONVERSION_PASSES * STREAMS_PER_PASS
 
     def __init__(self, fabric: SixteenBitFabric, x: Array) -> None:
-        self._link, self._format = HostLink(fabric, x), fabric.format
+        self._codec, self._format = WindowCodec(fabric, x), fabric.format
         super().__init__(fabric, x, count=1)
         self.holds_values = True
 
-    def _allocate(self, fabric: Fabric, x: Array) -> None:  # noqa: ARG002 (in the link)
-        self.window, self.total = self._link.create_window(), np.zeros_like(x)
+    def _allocate(self, fabric: Fabric, x: Array) -> None:  # noqa: ARG002 (in the codec)
+        self.window, self.total = self._codec.create_window(), np.zeros_like(x)
 
     def publish(self) -> None:
-        self._link.extract(self.total, self.window.memory.view(np.uint8))
+        self._codec.extract(self.total, self.window.memory.view(np.uint8))
         finish(self.total)
 
     @np.errstate(all="ignore")

@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array, copy, finish, on_gpu
+from dsgd_bench.arrays import Array, finish, on_gpu
 from dsgd_bench.arrays.dispatch import record_work
 from dsgd_bench.arrays.vectors import prefaulted_like
 from dsgd_bench.exchanges.communication_thread import CommunicationThread
@@ -126,7 +126,7 @@ class SumReceiver:
         fabric, window, memory = self._fabric, self._window, self._window.memory
         is_modeled = self._is_modeled
         self._bus = None if is_modeled else fabric.window_bus(x)
-        needs_upload = bool(self._bus) or on_gpu(x) != on_gpu(memory)
+        needs_upload = self._bus is not None
         self._mapped = {
             rank: slots
             for rank in (() if needs_upload or is_modeled else range(fabric.size))
@@ -326,11 +326,8 @@ class SumReceiver:
 
     def _upload(self, values: NDArray[Any]) -> NDArray[Any]:
         """Return `values` on the model's device."""
-        if self._uploaded is None:
+        if self._bus is None or self._uploaded is None:
             return values
         uploaded = self._uploaded[: values.size]
-        if self._bus:
-            self._bus.uploading(values, uploaded)()
-        else:
-            copy(values, uploaded)
+        self._bus.uploading(values, uploaded)()
         return uploaded

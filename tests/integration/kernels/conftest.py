@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import codecs, dispatch, layers, updates
+from dsgd_bench.arrays import codecs, dispatch, layers, sixteen_bit, updates
 from dsgd_bench.arrays.kernels import Kernels
 from tests.integration.kernels import on_host
 from tests.support.emulated_cuda.build import HOST_VARIANTS, load_kernels
@@ -29,7 +29,7 @@ class HostBackend:
 
     def run(self, operate: Operation, *vectors: Any) -> None:
         with self._patch.context() as patch:
-            for module in (dispatch, updates, layers, codecs):
+            for module in (dispatch, updates, layers, codecs, sixteen_bit):
                 patch.setattr(module, "on_gpu", lambda x: True)
                 patch.setattr(module, "gpu_kernels", lambda: self.kernels)
             operate(*vectors)

@@ -5,6 +5,7 @@ from functools import partial
 import numpy as np
 import pytest
 
+from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat, encoded_like
 from dsgd_bench.exchanges.codecs import CODECS, FLOAT32_BYTES, allocate_encoded
 
 SIZES = (0, 1, 7, 8, 9, 1000, 100_003)
@@ -105,6 +106,27 @@ def test_codec_matches_host(backend, name, values, dtype):
         on_backend, _ = put_with_margins(backend, x)
         backend.run(partial(add_decoded, name), backend.put(expected), on_backend)
         np.testing.assert_array_equal(backend.get(on_backend), x + WEIGHT * on_host)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+@pytest.mark.parametrize("name", ["bfloat16", "float16"])
+@pytest.mark.parametrize("start", [0, 1], ids=["packed", "scalar"])
+def test_fused_sixteen_bit_kernels_match_host(backend, name, dtype, start):
+    def operate(x, own, remote):
+        form, x = SixteenBitFormat(name, x), x[start:]
+        form.extract(x, own, 0.25, 3.0)
+        form.average_pair(own, remote, x)
+        form.replace_rounded(x, remote)
+
+    random = np.random.default_rng(0)
+    x, other = random.standard_normal((2, 1003)).astype(dtype)
+    own, remote = encoded_like(x[start:]), encoded_like(x[start:])
+    SixteenBitFormat(name, x).encode(other[start:], remote)
+    on_backend = [backend.put(vector) for vector in (x, own, remote)]
+    backend.run(operate, *on_backend)
+    operate(x, own, remote)
+    for actual, expected in zip(on_backend, (x, own, remote), strict=True):
+        np.testing.assert_array_equal(backend.get(actual), expected)
 
 
 def test_gpu_nan_is_preserved(backend):

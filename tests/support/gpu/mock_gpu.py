@@ -200,7 +200,7 @@ def _check_kernel_operands(name: str, operands: list[Any]) -> None:
     """Check the preconditions that the real kernels assume without checking."""
     arrays = [operand for operand in operands if isinstance(operand, np.ndarray)]
     _check_contiguous(*arrays)
-    word_bytes = 2 if name.endswith(("_half", "_bfloat16")) else 4
+    word_bytes = 2 if name.endswith(("_half", "_bfloat16", "_rounded")) else 4
     for array in arrays:  # encoded bytes are read as words
         _check_aligned(array, max(array.itemsize, word_bytes))
     vectors = [array for array in arrays if array.dtype != np.uint8]
@@ -219,6 +219,25 @@ def _write_largest(x: Any, encoded: Any, count: int, workspace: Any) -> None:
     codecs.codec_kernels(x).write_largest(x, encoded, count, workspace)
 
 
+def _sixteen_bit_kernel(method: str) -> Callable[..., None]:
+    def run(name: str, *operands: Any) -> None:
+        from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
+
+        like = next(x for x in operands if x.dtype != np.uint8)
+        getattr(SixteenBitFormat(name, like), method)(*operands)
+
+    return run
+
+
+_OTHER_KERNELS = {
+    "write_largest": _write_largest,
+    "summed_update": summed_update,
+    "extract_rounded": _sixteen_bit_kernel("extract"),
+    "replace_rounded": _sixteen_bit_kernel("replace_rounded"),
+    "average_rounded": _sixteen_bit_kernel("average_pair"),
+}
+
+
 class Kernels:
     """The host implementations of the kernels, by name."""
 
@@ -227,11 +246,8 @@ class Kernels:
         from dsgd_bench.arrays import gossip_step, host_codecs, one_step_delay, updates
 
         host_function = (
-            _write_largest
-            if name == "write_largest"
-            else summed_update
-            if name == "summed_update"
-            else getattr(host_codecs, name, None)
+            _OTHER_KERNELS.get(name)
+            or getattr(host_codecs, name, None)
             or getattr(updates, name, None)
             or getattr(gossip_step, name, None)
             or getattr(one_step_delay, name, None)
