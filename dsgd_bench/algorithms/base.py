@@ -317,6 +317,11 @@ class Algorithm(Facts):
         return not self.steps.__module__.startswith("dsgd_bench.algorithms.")
 
     @property
+    def needs_atomics(self) -> bool:
+        """Whether it may accumulate into a vector window, as any plug-in may."""
+        return self.lock_free or self.is_plugin
+
+    @property
     def elastic(self) -> bool:
         """Whether gradients update worker models that a center variable only follows.
 

@@ -80,7 +80,7 @@ def empty_torch_cache() -> None:
         empty_cache()
 
 
-def with_transport(
+def with_transport(  # noqa: PLR0913
     fabric: Fabric,
     device: Device,
     transport: str,
@@ -88,6 +88,7 @@ def with_transport(
     gpu: GpuSpec | None = None,
     *,
     has_collectives: bool = True,
+    needs_atomics: bool = True,
 ) -> Fabric:
     """Return a fabric that can transfer vectors stored on `device`; collective.
 
@@ -101,6 +102,8 @@ def with_transport(
         The machine file's GPU settings, which select the library for collectives.
     has_collectives : bool
         Whether collectives on GPU vectors are expected. If not, NCCL is not set up.
+    needs_atomics : bool
+        Whether vector windows may be accumulated into, which not all GPUs can do.
 
     Raises
     ------
@@ -124,6 +127,7 @@ def with_transport(
         gpu.collectives if has_collectives else "none",
         gpu.nccl_timeout,
         model_bytes,
+        needs_atomics=needs_atomics,
     )
 
 

@@ -157,6 +157,6 @@ def test_requested_transport_is_used_and_reported(world: Ranks) -> None:
             "ipc" if requested in ("ipc", "gpu-aware") else "staged"
         )
         assert result["messages"] == (
-            "gpu-aware" if requested == "gpu-aware" else "staged"
+            requested if requested in ("ipc", "gpu-aware") else "staged"
         )
         assert result["why"]

@@ -1,15 +1,15 @@
 """The fabric for GPU vectors, and the selection of its transport.
 
 The transport is chosen once per run and recorded. Windows use ``staged`` or ``ipc``;
-messages use ``staged`` or ``gpu-aware``, and so do collectives unless NCCL runs them
-(see `nccl_setup`).
+messages use these or ``gpu-aware``, and so do collectives unless NCCL runs them (see
+`nccl_setup`).
 
 ``staged``
     MPI only sees pinned host memory, and windows are allocated there. Vectors are
     copied in chunks, overlapped with the transfer.
 ``ipc``
-    Windows are in GPU memory, and kernels access the neighbors' windows through CUDA
-    IPC. This requires a single host.
+    Vectors stay in GPU memory, and kernels access the other ranks' windows and buffers
+    through CUDA IPC. This requires a single host.
 ``gpu-aware``
     Messages and collectives pass device buffers directly to MPI. This is used only on
     request, because a library may report GPU support and crash on the first buffer.
@@ -39,6 +39,8 @@ from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.all_reduce_methods import PROVENANCE_KEY
 from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
 from dsgd_bench.fabric.gpu import crash_notice, ipc_fallback
+from dsgd_bench.fabric.gpu.ipc_collectives import IpcCollectives
+from dsgd_bench.fabric.gpu.ipc_messages import IpcMessages, MessageBuffers
 from dsgd_bench.fabric.gpu.ipc_self_test import TEST_ELEMENTS, IpcSelfTest
 from dsgd_bench.fabric.gpu.nccl_collectives import NcclCollectives
 from dsgd_bench.fabric.gpu.nccl_setup import (
@@ -73,7 +75,7 @@ class GpuTransport:
     windows : str
         ``"staged"`` or ``"ipc"``.
     messages : str
-        ``"staged"`` or ``"gpu-aware"``; also applies to MPI's collectives.
+        ``"staged"``, ``"ipc"`` or ``"gpu-aware"``; also for collectives without NCCL.
     why : str
         Short reason for the choice.
     """
@@ -83,18 +85,21 @@ class GpuTransport:
     why: str
 
 
-def create_gpu_fabric(
+def create_gpu_fabric(  # noqa: PLR0913
     fabric: Fabric,
     gpu: Gpu,
     requested: GpuTransportSetting,
     collectives: CollectivesSetting = "mpi",
     nccl_timeout: float | None = None,
     model_bytes: int = 0,
+    *,
+    needs_atomics: bool = True,
 ) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
     `fabric` must be an MPI fabric, because simulated ranks compute on the host. NCCL is
-    prepared for a model of `model_bytes`. The other arguments are keys of `GpuSpec`.
+    prepared for a model of `model_bytes`. Unless `needs_atomics` is true, no vector
+    window may be accumulated into. The other arguments are keys of `GpuSpec`.
 
     Raises
     ------
@@ -102,17 +107,21 @@ def create_gpu_fabric(
         If the requested transport or library does not work on this system.
     """
     mpi = cast("MpiFabric", fabric)
-    choose = partial(choose_transport, mpi, gpu, requested)
-    transport = job_cache.compute_once(mpi, ("GPU transport", requested), choose)
+    choose = partial(choose_transport, mpi, gpu, requested, needs_atomics)
+    key = "GPU transport", requested, needs_atomics
+    transport = job_cache.compute_once(mpi, key, choose)
     library, nccl = choose_collectives(mpi, gpu, collectives, nccl_timeout, model_bytes)
     gpu_fabric = GpuFabric(mpi, gpu, transport, library, nccl)
-    if nccl is None:
+    if nccl is None and transport.messages != "ipc":
         gpu_fabric.choose_all_reduces(model_bytes)
     return gpu_fabric
 
 
 def choose_transport(
-    fabric: "MpiFabric", gpu: Gpu, requested: GpuTransportSetting
+    fabric: "MpiFabric",
+    gpu: Gpu,
+    requested: GpuTransportSetting,
+    needs_atomics: bool = False,
 ) -> GpuTransport:
     """Test the transports between these ranks and choose among them; collective.
 
@@ -123,12 +132,14 @@ def choose_transport(
     """
     if requested == "staged":
         return GpuTransport("staged", "staged", "requested")
-    ipc_failure = _test_ipc(fabric)
+    ipc_failure = _test_ipc(fabric, needs_atomics)
     if requested == "ipc" and ipc_failure:
         _reject_transport(requested, ipc_failure)
     is_aware = requested == "gpu-aware"
     if is_aware and (failure := _test_gpu_aware_mpi(fabric, gpu)):
         _reject_transport(requested, failure)
+    if not (ipc_failure or is_aware):
+        return GpuTransport("ipc", "ipc", "IPC works")
     return GpuTransport(
         windows="staged" if ipc_failure else "ipc",
         messages="gpu-aware" if is_aware else "staged",
@@ -150,11 +161,11 @@ def _reject_transport(requested: GpuTransportSetting, failure: str) -> NoReturn:
     )
 
 
-def _test_ipc(fabric: Fabric) -> str:
+def _test_ipc(fabric: Fabric, needs_atomics: bool) -> str:
     """Return why windows cannot be shared by IPC; empty if they can. Collective."""
     if len(set(fabric.nodes())) > 1:
         return ipc_fallback.SEVERAL_HOSTS
-    return IpcSelfTest(fabric).run()
+    return IpcSelfTest(fabric, needs_atomics).run()
 
 
 def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
@@ -189,7 +200,13 @@ def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:
 
 
 class GpuFabric(WrappedFabric):
-    """A fabric for vectors in GPU memory."""
+    """A fabric for vectors in GPU memory; the constructor is collective.
+
+    Attributes
+    ----------
+    ipc : IpcCollectives or None
+        The collectives in GPU memory, if messages use IPC or there is a single rank.
+    """
 
     def __init__(
         self,
@@ -207,6 +224,12 @@ class GpuFabric(WrappedFabric):
         self._all_reduces: AllReduces | None = None  # for a GPU-aware library
         self.all_reduce_provenance: dict[str, Any] = {}
         fabric.attach_gpu(gpu.use)
+        self.ipc: IpcCollectives | None = None
+        if transport.messages == "ipc" or fabric.size == 1:
+            self._private = fabric.partition(0)
+            self._message_buffers = MessageBuffers(self._private)
+            self.ipc = IpcCollectives(fabric, self._private, gpu)
+        self._direct = nccl or self.ipc  # collectives that MPI takes no part in
 
     def choose_all_reduces(self, model_bytes: int) -> None:
         """Take the ring or the MPI library's call for each size; collective."""
@@ -234,8 +257,8 @@ class GpuFabric(WrappedFabric):
         if not on_gpu(x):
             self._fabric.average(x)
             return
-        if self._nccl:
-            self._nccl.average(x)
+        if self._direct:
+            self._direct.average(x)
             return
         entered = self._fabric.now()
         if self._gpu_aware:
@@ -255,8 +278,8 @@ class GpuFabric(WrappedFabric):
     def sixteen_bit_averaging(
         self, form: SixteenBitFormat
     ) -> Callable[[Array], AbstractContextManager[None]] | None:
-        """Return `averaging` in 16 bits, if NCCL is in use."""
-        return partial(self._nccl.averaging_in, form) if self._nccl else None
+        """Return `averaging` in 16 bits, if NCCL or IPC is in use."""
+        return partial(self._direct.averaging_in, form) if self._direct else None
 
     def connect_all_pairs(self) -> None:
         """Connect NCCL's all-to-all, so that its first use is not slow; collective."""
@@ -265,8 +288,8 @@ class GpuFabric(WrappedFabric):
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         self.gpu.finish()
-        if self._nccl and on_gpu(values):
-            self._nccl.all_to_all(values, out)
+        if self._direct and on_gpu(values):
+            self._direct.all_to_all(values, out)
             return
         if self._gpu_aware or not on_gpu(values):
             self._fabric.all_to_all(values, out)
@@ -280,8 +303,8 @@ class GpuFabric(WrappedFabric):
 
     def all_gather(self, values: NDArray[Any]) -> None:
         self.gpu.finish()
-        if self._nccl and on_gpu(values):
-            self._nccl.all_gather(values)
+        if self._direct and on_gpu(values):
+            self._direct.all_gather(values)
             return
         if self._gpu_aware or not on_gpu(values):
             self._fabric.all_gather(values)
@@ -297,10 +320,10 @@ class GpuFabric(WrappedFabric):
     def averaging(self, x: Array) -> AbstractContextManager[None]:
         """Average `x` during a ``with`` block, which must not touch `x`.
 
-        Without NCCL, this is staged with every transport; see the module docstring.
+        Without NCCL or IPC, this is always staged; see the module docstring.
         """
-        if self._nccl and on_gpu(x):
-            return self._nccl.averaging(x)
+        if self._direct and on_gpu(x):
+            return self._direct.averaging(x)
         self.gpu.finish()
         return self._staged_averaging(x) if on_gpu(x) else self._fabric.averaging(x)
 
@@ -337,6 +360,8 @@ class GpuFabric(WrappedFabric):
     def messages(self) -> Messages:
         if self._gpu_aware:
             return _GpuAwareMessages(self._fabric.messages(), self.gpu)
+        if self.transport.messages == "ipc":
+            return IpcMessages(self._mpi, self._message_buffers)
         return StagedMessages(self._mpi)
 
     def helper(self) -> BackgroundThread:
@@ -347,6 +372,10 @@ class GpuFabric(WrappedFabric):
         """Release the collectives' communicators and unused memory; collective."""
         if self._nccl:
             self._nccl.close()
+        if self.ipc:
+            self.ipc.close()
+            self._message_buffers.close()
+            self._private.close()
         if self._all_reduces:
             self._all_reduces.close()
         self.gpu.free_unused_memory()

@@ -1,8 +1,11 @@
 """The self-test of CUDA IPC between the ranks of one host.
 
-Without native peer atomics, an addition to a peer's memory is a read and a write, and
-loses updates only if another rank adds at the same time. So all ranks add to every
-vector, including their own: with two ranks, the owner is the only other writer.
+Each rank adds to its own part of every rank's vector, which tests reads and writes.
+
+Most GPUs on PCIe lack peer atomics, which only lock-free algorithms need. An addition
+then loses updates if another rank adds at the same time. To test that, all ranks add to
+the whole of every vector, including their own: with two ranks, the owner is the only
+other writer.
 """
 
 from collections.abc import Callable
@@ -11,7 +14,7 @@ from contextlib import ExitStack, closing
 import numpy as np
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Scratch, cuda, memory
+from dsgd_bench.arrays import Array, Scratch, axpy, cuda, memory
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.gpu import ipc_fallback
@@ -26,10 +29,10 @@ The ranks meet before every round, so that their kernels overlap."""
 
 
 class IpcSelfTest:
-    """Concurrent additions to all ranks' vectors, in stages that any rank may fail."""
+    """Additions to all ranks' vectors, in stages that any rank may fail."""
 
-    def __init__(self, fabric: Fabric) -> None:
-        self._fabric = fabric
+    def __init__(self, fabric: Fabric, needs_atomics: bool = False) -> None:
+        self._fabric, self._needs_atomics = fabric, needs_atomics
         self._allocations, self._mappings = ExitStack(), ExitStack()
         self._targets: list[Array] = []
         self._failure = ""
@@ -91,13 +94,21 @@ class IpcSelfTest:
 
     def _add(self, value: float, times: int) -> None:
         ones = self._ones.vector
-        scratch = Scratch(ones)
+        scratch, part = Scratch(ones), slice(None)
+        add = accumulate if self._needs_atomics else axpy
+        if not self._needs_atomics:
+            rank, size = self._fabric.rank, self._fabric.size
+            part = slice(ones.size * rank // size, ones.size * (rank + 1) // size)
         for target in self._targets:  # in the same order on all ranks, to contend
             for _ in range(times):
-                accumulate(value, ones, target, scratch)
+                add(value, ones[part], target[part], scratch)
         cuda.finish()
 
     def _check_sums(self) -> str | None:
-        expected = ROUNDS * ADDITIONS_PER_ROUND * self._fabric.size
-        is_exact = (arrays.to_host(self._own.vector) == expected).all()
-        return None if is_exact else ipc_fallback.NOT_ATOMIC
+        writers = self._fabric.size if self._needs_atomics else 1
+        expected = ROUNDS * ADDITIONS_PER_ROUND * writers
+        if (arrays.to_host(self._own.vector) == expected).all():
+            return None
+        if self._needs_atomics:
+            return ipc_fallback.NOT_ATOMIC
+        return "writes to a peer's GPU memory are lost"

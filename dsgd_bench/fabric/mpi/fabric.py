@@ -230,7 +230,7 @@ class MpiFabric(Communicator):
         check_count(values.size // self.size)
         self._barrier_if_large(values.nbytes)
         self.comm.Alltoall(values, out)
-        self._record_block_collective(values.nbytes, entered)
+        self.record_block_collective(values.nbytes, entered)
 
     def all_gather(self, values: NDArray[Any]) -> None:
         """Gather every rank's block of `values` on all ranks, in place."""
@@ -238,9 +238,9 @@ class MpiFabric(Communicator):
         check_count(values.size // self.size)
         self._barrier_if_large(values.nbytes)
         self.comm.Allgather(MPI.IN_PLACE, values)
-        self._record_block_collective(values.nbytes, entered)
+        self.record_block_collective(values.nbytes, entered)
 
-    def _record_block_collective(self, nbytes: int, entered: float) -> None:
+    def record_block_collective(self, nbytes: int, entered: float) -> None:
         """Record a collective that sent one block of `nbytes` to each other rank."""
         others = self.size - 1
         self.met(nbytes // self.size * others, entered, others)

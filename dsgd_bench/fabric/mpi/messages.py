@@ -27,6 +27,10 @@ class MpiMessages:
 
     send_words = send
 
+    def send_synchronously(self, values: NDArray[Any], rank: int) -> None:
+        """Start a send that completes only after its receive has been posted."""
+        self._sends.append(self._comm.Issend(values, rank))
+
     def receive(self, out: NDArray[Any], rank: int) -> None:
         check_count(out.size)
         self._receives.append(self._comm.Irecv(out, rank))

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import AlgorithmError
 from dsgd_bench.exchanges.gossip.push_sum import read_weight
 from dsgd_bench.exchanges.termination import TerminationCounters
@@ -16,7 +16,7 @@ from dsgd_bench.io import input_files
 from dsgd_bench.pytorch.behavior import Behavior
 from dsgd_bench.pytorch.driver.coroutine import GradientRequest, SteppedAlgorithm
 from dsgd_bench.pytorch.driver.worker import NEIGHBOR_DRAWS, LoopWorker
-from dsgd_bench.pytorch.parameters.model import LocalModel, host_vector_copy
+from dsgd_bench.pytorch.parameters.model import LocalModel, copy_vector
 from dsgd_bench.pytorch.settings import LoopSettings
 from dsgd_bench.trial.final_model import FinalModel
 from dsgd_bench.trial.worker import MAX_ZERO_TIME_STEPS
@@ -139,8 +139,8 @@ class Segment:
             self.global_steps += 1
             self._update_epochs()
 
-    def drain(self) -> dict[str, NDArray[np.generic]]:
-        """Close the algorithm and return host copies of its state; collective.
+    def drain(self, device: Device = HOST) -> dict[str, NDArray[np.generic]]:
+        """Close the algorithm and return copies of its state on `device`; collective.
 
         A step that still waits for its gradient is abandoned.
         """
@@ -160,7 +160,7 @@ class Segment:
         # Copying a view of the fabric's memory frees nothing, so those come last.
         names = sorted(kept, key=lambda name: kept[name].base is not None)
         state: dict[str, NDArray[np.generic]] = {
-            name: host_vector_copy(kept.pop(name)) for name in names
+            name: copy_vector(kept.pop(name), device) for name in names
         }
         self._worker.fabric.reclaim()
         if self._is_weighted:

@@ -3,22 +3,23 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import Array, Device
 from dsgd_bench.pytorch.parameters.mirror import ParameterMirror
 from dsgd_bench.pytorch.parameters.model import LocalModel
 
 
 class AveragedView:
-    """Swaps the values of a module's parameters with a host vector.
+    """Swaps the values of a module's parameters with a vector.
 
-    A write to the averaged parameters carries over to the rank's own ones.
+    A write to the averaged parameters carries over to the rank's own ones, which
+    wait on `device`.
     """
 
-    def __init__(self, model: LocalModel, mean: Array) -> None:
-        self._model, self._mean = model, mean
+    def __init__(self, model: LocalModel, mean: Array, device: Device) -> None:
+        self._model, self._mean, self._device = model, mean, device
 
     def __enter__(self) -> None:
-        self._own = self._model.flatten()
+        self._own = self._model.flatten(self._device)
         self._model.copy_from(self._mean)
 
     def __exit__(self, *_: object) -> None:

@@ -9,12 +9,14 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from dsgd_bench.arrays import Array
+from dsgd_bench.arrays import Array, gpu_kernels, on_gpu, to_host
+from dsgd_bench.arrays.kernels import BLOCK_THREADS
 from dsgd_bench.pytorch.parameters import shards
 from dsgd_bench.pytorch.parameters.model import copy_if_different
 from dsgd_bench.pytorch.settings import BufferRule
 
 if TYPE_CHECKING:
+    from dsgd_bench.fabric.gpu.ipc_collectives import IpcCollectives
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 SUM_ELEMENTS = 2**27
@@ -40,25 +42,50 @@ def _host_bytes(tensor: torch.Tensor) -> NDArray[np.uint8]:
     return np.asarray(host.copy_(tensor.detach()).view(-1).view(torch.uint8))
 
 
+def _checksum_vector(x: Array) -> int:
+    if not on_gpu(x):
+        return zlib.crc32(x.data)
+    sums = np.zeros_like(x, np.uint64, shape=(BLOCK_THREADS,))
+    gpu_kernels().checksum(x, 0, sums)
+    return int(to_host(sums).sum())
+
+
+def broadcast_vector(
+    fabric: "MpiFabric", x: Array, root: int, ipc: "IpcCollectives | None"
+) -> None:
+    """Copy `x` of rank `root` to all ranks; a vector on a GPU needs `ipc`."""
+    if ipc is None:
+        fabric.broadcast(x.view(np.uint8), root)
+        return
+    if fabric.rank != root:
+        x.fill(0.0)
+    ipc.sum(x)
+
+
 def average_vector(
-    fabric: "MpiFabric", x: Array, workers: int, weight: float = 1.0
+    fabric: "MpiFabric",
+    x: Array,
+    workers: int,
+    weight: float = 1.0,
+    ipc: "IpcCollectives | None" = None,
 ) -> bool:
-    """Replace a host vector by the mean over the workers; return whether they differed.
+    """Replace a vector by the mean over the workers; return whether they differed.
 
     Each counts with its `weight`. Equal vectors are not summed, which would round them.
+    A vector on a GPU needs `ipc`.
     """
-    checksums, weights = zip(*fabric.gather((zlib.crc32(x.data), weight)), strict=True)
+    checksums, weights = zip(*fabric.gather((_checksum_vector(x), weight)), strict=True)
     if len(set(checksums)) == 1:
         return False
     if len(set(checksums[:workers])) == 1:
-        fabric.broadcast(x.view(np.uint8), 0)
+        broadcast_vector(fabric, x, 0, ipc)
         return False
     if fabric.rank >= workers or not weight:
         x.fill(0.0)
     elif weight != 1.0:
         x *= weight
     for start in range(0, x.size, SUM_ELEMENTS):
-        fabric.sum(x[start : start + SUM_ELEMENTS])
+        (ipc or fabric).sum(x[start : start + SUM_ELEMENTS])
     x /= sum(weights[:workers])
     return True
 

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 
 import torch
 
-from dsgd_bench.arrays import Array
-from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
+from dsgd_bench.arrays import HOST, Array, Device
+from dsgd_bench.pytorch.parameters.model import LocalModel, copy_vector, host_copy
 
 INTEGERS = {4: torch.int32, 8: torch.int64}
 
@@ -130,10 +130,10 @@ class ParameterMirror:
         """Return how many parameters the user has written to since the last step."""
         return len(writes.changes)
 
-    def detach(self) -> None:
-        """Copy `source` to the host, so that the algorithm can run on alone."""
+    def detach(self, device: Device = HOST) -> None:
+        """Copy `source` to `device`, so that the algorithm can run on alone."""
         if not self._is_private:
-            self.source, self._is_private = host_vector_copy(self.source), True
+            self.source, self._is_private = copy_vector(self.source, device), True
 
     def differences(self, x: Array) -> dict[str, torch.Tensor]:
         """Return, by name, host copies of the parts of `x` that the parameters lack."""
@@ -165,7 +165,7 @@ class DirectParameters(ParameterMirror):
         """Return no writes, since a write is already part of the model."""
         return Writes()
 
-    def detach(self) -> None:
+    def detach(self, device: Device = HOST) -> None:
         """Do nothing."""
 
     def differing_parts(self, x: Array) -> dict[str, torch.Tensor]:  # noqa: ARG002

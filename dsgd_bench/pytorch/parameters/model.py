@@ -14,7 +14,7 @@ import numpy as np
 import torch
 
 from dsgd_bench import arrays
-from dsgd_bench.arrays import Array, Device, updates
+from dsgd_bench.arrays import HOST, Array, Device, updates
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.problems.pytorch.memory import ParameterViews
 from dsgd_bench.pytorch.internals import add_to_tensors, copy_tensors, member_tables
@@ -125,9 +125,11 @@ class LocalModel:
         size = max(self._views.slices[-1].stop, 1)  # all shards of a rank may be empty
         return np.zeros(size, DTYPES[self.parameters[0].dtype])
 
-    def flatten(self) -> Array:
-        """Return a copy of the trainable parameters as one host vector."""
+    def flatten(self, device: Device = HOST) -> Array:
+        """Return a copy of the trainable parameters as one vector on `device`."""
         x = self.host_vector()
+        if device is not HOST:
+            x = device.xp.zeros(x.size, x.dtype)
         self.copy_to(x)
         self.forget_vectors()
         return x
@@ -367,9 +369,15 @@ def host_copy(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.detach().to("cpu", copy=True)
 
 
-def host_vector_copy(x: Array) -> Array:
-    """Return a copy of an array in host memory."""
-    return arrays.to_host(x) if arrays.on_gpu(x) else np.array(x)
+def copy_vector(x: Array, device: Device) -> Array:
+    """Return a complete copy of `x`, which stays on a GPU only if `device` is one."""
+    if not arrays.on_gpu(x):
+        return np.array(x)
+    if device is HOST:
+        return arrays.to_host(x)
+    copy = x.copy()
+    device.finish()
+    return copy
 
 
 def _are_marked(parts: Iterable[Array]) -> list[bool]:

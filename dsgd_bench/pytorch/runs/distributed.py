@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 import torch
 
-from dsgd_bench.arrays import Array, on_gpu, to_host
+from dsgd_bench.arrays import HOST, Array, Device, on_gpu, to_host
 from dsgd_bench.errors import ConfigError, LoopError
 from dsgd_bench.exchanges.checkpoint_state import ConsumedState
 from dsgd_bench.fabric import preflight
@@ -44,7 +44,7 @@ from dsgd_bench.pytorch.parameters.mirror import (
     ParameterMirror,
     Writes,
 )
-from dsgd_bench.pytorch.parameters.model import LocalModel, host_copy, host_vector_copy
+from dsgd_bench.pytorch.parameters.model import LocalModel, copy_vector, host_copy
 from dsgd_bench.pytorch.parameters.strided_step import load_optimizer_states
 from dsgd_bench.pytorch.runs.fallback import warn_of_fallback, warn_of_staged_windows
 from dsgd_bench.pytorch.runs.meeting import Meeting, Vote
@@ -56,6 +56,10 @@ from dsgd_bench.trial.pytorch.flat_optimizer import FlatOptimizer
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
+AVERAGING_FREE_VECTORS = 8
+"""Free GPU memory, in models, from which ``averaged()`` keeps its copies on the GPU.
+They take up to half of it, which leaves the rest to the user's evaluation."""
+
 
 @dataclass
 class Pause:
@@ -66,7 +70,7 @@ class Pause:
     votes : list of Vote
         The votes of the ranks that have met.
     mean : tuple or None
-        The averaged model as a host vector, and its buffers, if any rank needs them.
+        The averaged model as a vector, and its buffers, if any rank needs them.
     state : RankState or None
         This rank's state, if any rank needs its own.
     states : dict or None
@@ -122,6 +126,10 @@ def _preflight(fabric: "MpiFabric", mode: str) -> preflight.PreflightResult:
     elif mode == "auto" and fabric.size > 1:
         fabric.start_progress_on_demand()
     return result
+
+
+def _host_tensors(arrays: dict[str, Array]) -> dict[str, torch.Tensor]:
+    return {name: torch.from_numpy(to_host(x)) for name, x in arrays.items()}
 
 
 def check_same_setup(
@@ -180,6 +188,8 @@ class DistributedRun:
         self.on_state: Callable[[MpiFabric], None] = lambda _: None
         self.watch = BlockWatch()
         self._drained: dict[str, torch.Tensor] | None = None  # None while it resumes
+        self._drained_on_gpu: dict[str, Array] = {}
+        self._copies_device = HOST  # of the vectors that the current pause copies
         self._all_reduces = ""
         self.steps, self.is_damaged, self.has_arrays = 0, False, False
 
@@ -256,11 +266,17 @@ class DistributedRun:
         self._progress = _preflight(self._mpi, settings.progress)
         all_reduce_choice.restore_choice(self._mpi, all_reduces)  # saves the timing
         fabric = devices.with_transport(
-            self._mpi, device, settings.transport, self._x.nbytes, settings.gpu
+            self._mpi,
+            device,
+            settings.transport,
+            self._x.nbytes,
+            settings.gpu,
+            needs_atomics=settings.algorithm.needs_atomics,
         )
         self._fabric, self._ledger = fabric, fabric.ledger
         if device.kind != "cpu" and ranks.rank == 0:
-            warn_of_fallback(asdict(cast(Any, fabric).collectives))
+            has_ipc = cast(Any, fabric).transport.messages == "ipc"
+            warn_of_fallback(asdict(cast(Any, fabric).collectives), has_ipc=has_ipc)
             if settings.algorithm.uses_windows:
                 warn_of_staged_windows(asdict(cast(Any, fabric).transport))
         self._meeting = Meeting(self._mpi, fabric, self._workers, settings)
@@ -370,7 +386,8 @@ class DistributedRun:
         self.steps, self._ledger.steps = state.steps, state.algorithm_steps
         self._drained = None
         saved = {name: array.cpu().numpy() for name, array in state.arrays.items()}
-        state.arrays = {}  # so that each is freed once it is restored
+        saved |= self._drained_on_gpu
+        state.arrays, self._drained_on_gpu = {}, {}  # each is freed once it is restored
         checkpoint = ConsumedState(state.algorithm_steps, 0.0, saved)
         model, total = self._model, sum(counts)
         fabric = self._fabric
@@ -504,12 +521,15 @@ class DistributedRun:
         """Give the module the averaged model within this context; collective."""
         self._require_own_model("averaged()")
         mean, buffers = self._pause(Call.AVERAGE).mean or (self._x, {})
-        self._view = AveragedView(self._model, mean)
+        device = self._copies_device
+        self._view = AveragedView(self._model, mean, device)
         try:
             with self._view, averaging.buffers_replaced(self._model.module, buffers):
                 yield
         finally:
             self._view = None
+            del mean
+            device.free_unused_memory()  # PyTorch cannot use the blocks of CuPy's pool
             self._returned_at = self._fabric.now()
 
     def exchange(self, *values: Contribution) -> list[Contribution]:
@@ -531,8 +551,8 @@ class DistributedRun:
         """Implement `RescuableRun.own_state`."""
         if self._drained is None:
             return None
-        live = self._segment.portable.items()
-        arrays = self._drained | {k: torch.from_numpy(to_host(x)) for k, x in live}
+        live = self._segment.portable | self._drained_on_gpu
+        arrays = self._drained | _host_tensors(live)
         is_ahead = self._behavior.is_direct and self._optimizer.has_updated
         steps = self.steps + is_ahead, self._ledger.steps + is_ahead
         return RankState(*steps, arrays=arrays, portable=self._portable)
@@ -599,6 +619,7 @@ class DistributedRun:
     ) -> Pause:
         """Take part in the next pause, which on a server may be for another call."""
         self._model.synchronize()
+        self._copies_device = self._choose_copies_device(purpose)
         with self._in_library(), ExitStack() as stack:
             if not (self._serves or purpose is Call.FINISH):
                 stack.enter_context(world.reported_if_overdue(purpose))
@@ -621,6 +642,15 @@ class DistributedRun:
                 self._complete_pause(pause, vote, loaded)
             return pause
 
+    def _choose_copies_device(self, purpose: Call) -> Device:
+        """Return the GPU if a pause may only average, and IPC and its memory allow."""
+        may_average = purpose is Call.AVERAGE or self._serves
+        if not (may_average and getattr(self._fabric, "ipc", None)):
+            return HOST
+        needed = AVERAGING_FREE_VECTORS * self._x.nbytes
+        has_room = cast(Any, self._device).available_memory() >= needed
+        return self._device if has_room else HOST
+
     def _replace_state(self, pause: Pause, vote: Vote, loaded: RankState) -> None:
         """Make the collective calls of `_complete_pause`, but copy no old state."""
         self._drain(pause, vote)
@@ -632,7 +662,7 @@ class DistributedRun:
         """Take a step without a gradient if the others need one; return whether."""
         if not self._is_relay_due():
             return False
-        self._mirror.detach()
+        self._mirror.detach(self._copies_device)
         self._segment.finish_without_gradient()
         if not self._trace:
             self._ledger.rows.clear()
@@ -656,7 +686,7 @@ class DistributedRun:
             if not pause.needs_state:
                 return
         if not self._is_in_sync:
-            mirror.detach()
+            mirror.detach(self._copies_device)
         state = self._drain(pause, vote)
         pause.votes = self._meeting.match(self._mpi.gather(vote))
         if pause.mean is None and pause.needs_mean:
@@ -664,6 +694,8 @@ class DistributedRun:
         if self._serves:
             mirror.show(self._x)
         if pause.needs_state:
+            state.arrays |= _host_tensors(self._drained_on_gpu)
+            self._drained_on_gpu = {}
             self.on_state(self._mpi)
             state = pause.state = (
                 self._completed(state, writes, pause.is_last)
@@ -704,9 +736,10 @@ class DistributedRun:
         if self._serves:
             segment.serve()
         self._portable = list(segment.portable)
-        kept = segment.drain()
+        kept = segment.drain(self._copies_device)
         state = RankState(self.steps, self._ledger.steps, portable=self._portable)
-        state.arrays = {name: torch.from_numpy(array) for name, array in kept.items()}
+        self._drained_on_gpu = {name: x for name, x in kept.items() if on_gpu(x)}
+        state.arrays = _host_tensors({k: x for k, x in kept.items() if not on_gpu(x)})
         state.all_reduces = self._all_reduces
         self._drained = state.arrays
         return state
@@ -716,12 +749,15 @@ class DistributedRun:
     ) -> tuple[Array, averaging.Tensors]:
         """Return the averaged model, or the server's, and its buffers; collective."""
         mpi, model, kind = self._mpi, self._model, self._settings.spec.kind
+        device, ipc = self._copies_device, getattr(self._fabric, "ipc", None)
+        if not (ipc and mpi.agree(device is not HOST, all)):
+            device, ipc = HOST, None
         if self._behavior.is_direct:
-            mean = model.flatten()
+            mean = model.flatten(device)
         else:
-            mean = host_vector_copy(self._segment.current)
+            mean = copy_vector(self._segment.current, device)
         if self._servers:
-            mpi.broadcast(mean.view(np.uint8), mpi.size - 1)
+            averaging.broadcast_vector(mpi, mean, mpi.size - 1, ipc)
         is_identical = "identical" in self._settings.algorithm.traits
         weight = self._segment.weight
         if is_identical:  # under DDP, a script would save the model of rank 0
@@ -729,8 +765,9 @@ class DistributedRun:
         elif is_last:
             weight = self._weigh_last_model(writes)
         writes.overwrite(model.parts(mean))
+        model.synchronize()
         model.forget_vectors()
-        have_drifted = averaging.average_vector(mpi, mean, self._workers, weight)
+        have_drifted = averaging.average_vector(mpi, mean, self._workers, weight, ipc)
         if have_drifted and is_identical and mpi.rank == 0:
             world.warn_once(
                 f"the ranks' models differ, although {kind} gives them equal "

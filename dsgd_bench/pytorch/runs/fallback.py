@@ -9,15 +9,18 @@ from dsgd_bench.pytorch.job import world
 DELIBERATE_REASONS = ("requested", "a single rank does not communicate")
 
 
-def warn_of_fallback(choice: Mapping[str, str] | None) -> None:
+def warn_of_fallback(choice: Mapping[str, str] | None, *, has_ipc: bool) -> None:
     """Warn once if `choice`, a `CollectivesLibrary` as a mapping, is a fallback."""
     if not choice or choice["library"] == "nccl" or choice["why"] in DELIBERATE_REASONS:
         return
     remedy = "fix this"
     if "share a GPU" in choice["why"]:
         remedy = "move each rank's model to its own GPU"
+    path = f"MPI, which is usually much slower than {library_name()}"
+    if has_ipc:
+        path = f"IPC instead of {library_name()}"
     world.warn_once(
-        f"collectives use MPI, which is usually much slower than {library_name()}, "
+        f"collectives use {path}, "
         f'because {choice["why"]}: {remedy}, or pass collectives="mpi"'
     )
 

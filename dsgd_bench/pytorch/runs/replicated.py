@@ -74,13 +74,15 @@ class GroupLink:
         collectives.broadcast_module(self._fabric, model.module)
         x, is_on_host = model.host_vector(), settings.transport in TRANSPORTS["cpu"]
         transport = settings.transport if is_on_host else "auto"
-        # Closing the group would free IPC memory that tensors may still refer to.
-        gpu = structs.replace(settings.gpu, transport="staged")
+        gpu = settings.gpu
+        if settings.transport == "staged":
+            gpu = structs.replace(gpu, transport="staged")
         self.group.vectors = devices.group_vectors(
             self.group, model.device(), x.size, x.dtype, transport, gpu
         )
         if self._fabric.rank == 0:
-            warn_of_fallback(self.group.provenance.get("gpu_group_collectives"))
+            choice = self.group.provenance.get("gpu_group_collectives")
+            warn_of_fallback(choice, has_ipc=self.group.vectors.path == "ipc")
 
     def meet(self, call: Call, loss: float = 0.0, written: str = "") -> float:
         """Return the group's mean `loss`; raise `LoopError` if its calls differ.
@@ -174,7 +176,7 @@ class LeaderRun(DistributedRun):
         They wait for the count on the CPU, where unlike in NCCL there is no time limit.
         """
         if x is None:
-            x = self._device.put(self._model.flatten())
+            x = self._model.flatten(self._device)
         self._link.leader_count(self.global_steps)
         self._group.share(x)
         self._has_met_for_forward = False

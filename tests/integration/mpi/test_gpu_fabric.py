@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from mpi4py import MPI
 
+from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -39,7 +40,7 @@ def fabric():
 def test_gpu_aware_mpi_needs_a_request_and_keeps_ipc(gpu_fabric_factory, fabric, asked):
     mock_gpu.make_gpu_aware(fabric)
     transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), asked).transport
-    assert transport.messages == (asked if asked == "gpu-aware" else "staged")
+    assert transport.messages == (asked if asked == "gpu-aware" else "ipc")
     assert transport.windows == "ipc"
 
 
@@ -108,6 +109,46 @@ def test_two_ranks_detect_peer_additions_that_are_not_atomic(
     transport = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "auto").transport
     assert transport.windows == ("staged" if fabric.size > 1 else "ipc")
     assert ("not atomic" in transport.why) == (fabric.size > 1)
+
+
+def test_only_algorithms_that_accumulate_need_peer_atomics(
+    gpu_fabric_factory, fabric, monkeypatch
+):
+    def choose_windows(kind):
+        needs_atomics = ALGORITHMS[kind].needs_atomics
+        gpu = mock_gpu.Gpu()
+        device = gpu_fabric_factory(fabric, gpu, "auto", needs_atomics=needs_atomics)
+        device.close()
+        return device.transport.windows
+
+    from dsgd_bench.fabric.gpu import ipc_self_test
+
+    monkeypatch.setattr(ipc_self_test, "accumulate", lambda *_: None)  # loses them all
+    assert set(map(choose_windows, ["adpsgd", "dasgd", "osgp"])) == {"ipc"}
+    assert choose_windows("adpsgd-delta") == "staged"
+    monkeypatch.setattr(ipc_self_test, "axpy", lambda *_: None)
+    assert choose_windows("adpsgd") == "staged"
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_buffer_is_reused_only_after_its_message_is_read(gpu_fabric_factory, fabric):
+    """The receiver reads its first channel last, which must not block the sender."""
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "ipc")
+    channels = [device.messages() for _ in range(2)]
+    vectors = [device.gpu.put(np.zeros(5)) for _ in channels]
+    for value, (channel, x) in enumerate(zip(channels, vectors, strict=True), 1):
+        if fabric.rank == 0:
+            x[...] = value
+            for rank in range(1, fabric.size):
+                channel.send(x, rank)
+            channel.wait()
+        else:
+            channel.receive(x, 0)
+    fabric.barrier()
+    for channel in reversed(channels):
+        channel.close()
+    assert [x.get().tolist() for x in vectors] == [[1.0] * 5, [2.0] * 5]
+    device.close()
 
 
 @pytest.mark.mpi(min_size=2)

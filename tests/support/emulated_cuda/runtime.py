@@ -71,12 +71,19 @@ def memGetInfo():
     return driver.free_bytes(getDevice()), driver.capacity()
 
 
+def _is_on_a_gpu(address):
+    """Return whether an address is in this process's GPU memory, or in a peer's."""
+    return driver.is_on_device(address) or any(
+        0 <= address - start < block.nbytes for start, block in _blocks.copy().items()
+    )
+
+
 def memcpyAsync(target, source, nbytes, kind, stream):
     """Copy at once. The driver withholds the result if the target is pinned."""
     reads, writes = ([arrays.view_memory(at, nbytes, "B")] for at in (source, target))
     arrays.launch("memcpyAsync", reads, writes, stream)
     ctypes.memmove(target, source, nbytes)
-    if driver.is_on_device(source) != driver.is_on_device(target):
+    if _is_on_a_gpu(source) != _is_on_a_gpu(target):
         driver.crossed_bus(nbytes)
     if driver.is_pinned(target):
         driver.copied_to_host(stream, target, nbytes)
@@ -155,6 +162,7 @@ class _SharedBlock:
 
     descriptor: int
     memory: mmap.mmap
+    nbytes: int
     counted_bytes: int
 
 
@@ -164,7 +172,7 @@ _blocks: dict[int, _SharedBlock] = {}
 def _map(descriptor: int, counted_bytes: int) -> int:
     memory = mmap.mmap(descriptor, 0)
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-    _blocks[address] = _SharedBlock(descriptor, memory, counted_bytes)
+    _blocks[address] = _SharedBlock(descriptor, memory, len(memory), counted_bytes)
     driver.allocated(getDevice(), address, counted_bytes)
     return address
 

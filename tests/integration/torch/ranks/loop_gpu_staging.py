@@ -94,9 +94,9 @@ def count_bytes(run):
     A loop's count ends with its algorithm, since the state that it then saves varies.
     """
 
-    def drain_and_stop(segment, drain=Segment.drain):
+    def drain_and_stop(*arguments, drain=Segment.drain):
         with counting:
-            return drain(segment)
+            return drain(*arguments)
 
     with ExitStack() as counting, patch.object(Segment, "drain", drain_and_stop):
         usage = counting.enter_context(gpus.measure())

@@ -1,0 +1,174 @@
+"""Two-sided messages between the GPUs of one host, through CUDA IPC.
+
+The sender copies a vector into a buffer in its GPU's memory, and MPI carries a notice
+that names this buffer. The receiver copies the vector out, and acknowledges it.
+
+A send is complete once its receive has been posted, as in MPI's rendezvous protocol.
+It never waits for the acknowledgment, because the receiver may be waiting on another
+channel. The sender takes a further buffer instead.
+"""
+
+import struct
+import threading
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dsgd_bench.arrays import cuda, memory, on_gpu
+from dsgd_bench.errors import FabricError
+
+if TYPE_CHECKING:
+    from mpi4py import MPI
+
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+NOTICE = struct.Struct("3q128p")
+"""A buffer's number and size, the size of the message, and the buffer's IPC handle."""
+
+
+@dataclass
+class _Buffer:
+    number: int
+    allocation: memory.IpcVector
+    is_held: bool = False  # by a channel, which may send it to further ranks
+    acknowledgments: "list[MPI.Request]" = field(default_factory=list)
+
+
+class MessageBuffers:
+    """The send buffers of all channels of a rank, and its mappings of the others'.
+
+    They outlive the channels, so a warm-up pays for them. They are not a `GpuWindow`,
+    because only the sender knows when it needs another. All methods are thread-safe.
+
+    Parameters
+    ----------
+    fabric : MpiFabric
+        A fabric on one host, whose communicator carries no other messages.
+    """
+
+    def __init__(self, fabric: "MpiFabric") -> None:
+        self._fabric, self._lock = fabric, threading.Lock()
+        self._buffers: list[_Buffer] = []
+        self._mappings: dict[tuple[int, int], memory.PeerIpcVector] = {}
+
+    def store(self, values: NDArray[Any]) -> _Buffer:
+        """Return a held buffer with a complete copy of `values`."""
+        self._fabric.drive_progress()  # for the acknowledgments
+        with self._lock:
+            buffer = self._find_buffer(values.nbytes)
+            buffer.is_held = True
+        place = buffer.allocation.vector[: values.nbytes]
+        cuda.copy(values, place.view(values.dtype))
+        return buffer
+
+    def _find_buffer(self, nbytes: int) -> _Buffer:
+        for buffer in self._buffers:
+            fits = nbytes <= buffer.allocation.vector.size < 2 * nbytes
+            if fits and not buffer.is_held:
+                pending = [x for x in buffer.acknowledgments if not x.Test()]
+                buffer.acknowledgments = pending
+                if not pending:
+                    return buffer
+        buffer = _Buffer(len(self._buffers), memory.IpcVector(nbytes, np.uint8))
+        self._buffers.append(buffer)
+        return buffer
+
+    def lend(self, buffer: _Buffer, nbytes: int, rank: int) -> NDArray[np.uint8]:
+        """Reserve a held buffer until `rank` has read it, and return its notice."""
+        request = self._fabric.comm.Irecv(bytearray(), rank, buffer.number)
+        buffer.acknowledgments.append(request)
+        size, handle = buffer.allocation.vector.size, buffer.allocation.handle
+        return np.frombuffer(NOTICE.pack(buffer.number, size, nbytes, handle), np.uint8)
+
+    def start_read(self, notice: NDArray[Any], rank: int, out: NDArray[Any]) -> int:
+        """Queue the copy of a message of `rank`, and return its buffer's number."""
+        number, size, nbytes, handle = NOTICE.unpack(notice.tobytes())
+        if nbytes != out.nbytes:
+            raise FabricError(
+                f"rank {rank} sent {nbytes:,} bytes, but rank {self._fabric.rank} "
+                f"expected {out.nbytes:,}: receive into a vector of the same size"
+            )
+        key = rank, number
+        with self._lock:
+            if rank == self._fabric.rank:
+                vector = self._buffers[number].allocation.vector
+            else:
+                if key not in self._mappings:
+                    self._mappings[key] = memory.PeerIpcVector(handle, size, np.uint8)
+                vector = self._mappings[key].vector
+        cuda.start_copy(vector[:nbytes].view(out.dtype), out)
+        return int(number)
+
+    def acknowledge(self, rank: int, number: int) -> None:
+        """Tell `rank` that the copy from its buffer `number` has finished."""
+        self._fabric.wait(self._fabric.comm.Isend(b"", rank, number))
+
+    def close(self) -> None:
+        """Unmap the other ranks' buffers, then free the local ones; collective."""
+        for mapping in self._mappings.values():
+            mapping.close()
+        self._fabric.barrier()
+        for buffer in self._buffers:
+            for request in buffer.acknowledgments:
+                self._fabric.wait(request)
+            buffer.allocation.close()
+
+
+class IpcMessages:
+    """`base.Messages` whose GPU vectors stay in GPU memory; MPI sends host vectors."""
+
+    def __init__(self, fabric: "MpiFabric", buffers: MessageBuffers) -> None:
+        self._messages, self._buffers = fabric.messages(), buffers
+        self._stored: list[tuple[NDArray[Any], _Buffer]] = []
+        # for each posted receive of a GPU vector, its notice, source and destination
+        self._expected: deque[tuple[NDArray[np.uint8], int, NDArray[Any]] | None]
+        self._expected = deque()
+
+    def send(self, values: NDArray[Any], rank: int) -> None:
+        if not on_gpu(values):
+            self._messages.send(values, rank)
+        elif values.size:
+            if not (self._stored and self._stored[-1][0] is values):
+                self._stored.append((values, self._buffers.store(values)))
+            notice = self._buffers.lend(self._stored[-1][1], values.nbytes, rank)
+            self._messages.send_synchronously(notice, rank)
+
+    send_words = send
+
+    def receive(self, out: NDArray[Any], rank: int) -> None:
+        if not on_gpu(out):
+            self._messages.receive(out, rank)
+            self._expected.append(None)
+        elif out.size:
+            notice = np.empty(NOTICE.size, np.uint8)
+            self._messages.receive(notice, rank)
+            self._expected.append((notice, rank, out))
+
+    def arrive(self) -> None:
+        reads = []
+        while self._expected:
+            self._messages.complete_receive(blocking=True)
+            if message := self._expected.popleft():
+                notice, rank, out = message
+                reads.append((rank, self._buffers.start_read(notice, rank, out)))
+        if reads:
+            cuda.finish()  # the senders may overwrite their buffers next
+        for rank, number in reads:
+            self._buffers.acknowledge(rank, number)
+
+    def wait(self) -> None:
+        self.arrive()
+        self._messages.wait()
+        for _, buffer in self._stored:
+            buffer.is_held = False
+        self._stored.clear()
+
+    def take(self, out: NDArray[Any]) -> tuple[int, int]:
+        return self._messages.take(out)
+
+    def close(self) -> None:
+        self.wait()
+        self._messages.close()
