@@ -18,9 +18,9 @@ WINDOW_KEY, AVERAGE_WINDOW = "measure.average_window", 0.1
 def with_update_rule(trial: Trial, *, is_frozen: bool = False) -> Trial:
     """Return a trial with the default of ``compute.update``.
 
-    Where updates take no time, both rules give the same result, and a trial keeps the
-    id without the key. So does one that `is_frozen` by a definition or a search, unless
-    it emulates a model's size or the time of its updates.
+    Where updates take no time, the rules differ at most by a message's overhead, and a
+    trial keeps the id without the key. So does one that `is_frozen` by a definition or
+    a search, unless it emulates a model's size or the time of its updates.
     """
     compute, network = trial.compute, trial.network
     if compute.mode == "measured":
