@@ -62,8 +62,8 @@ CUPY_VERSIONS = ">=14.1,!=14.3.0"
 """The versions of CuPy that the extras in ``setup.cfg`` allow."""
 
 CUDA_CUPY_HINT = (
-    f"pip install 'cupy-cuda12x[ctk]{CUPY_VERSIONS}', or cupy-cuda13x likewise, to "
-    "match PyTorch or else the driver"
+    f"pip install 'cupy-cuda12x[ctk]{CUPY_VERSIONS}' nvidia-nccl-cu12, or cupy-cuda13x "
+    "and nvidia-nccl-cu13 likewise, to match PyTorch or else the driver"
 )
 NCCL_HINT = "pip install nvidia-nccl-cu12, or nvidia-nccl-cu13, to match CuPy"
 

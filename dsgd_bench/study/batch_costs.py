@@ -14,7 +14,7 @@ from dsgd_bench.sweep.stages import Batch, Purpose
 from dsgd_bench.trial import gradient_time
 
 ASSUMED_SECONDS = 0.1
-"""The gradient time if planning cannot measure it, as on a GPU."""
+"""The gradient time if planning cannot measure it, as on a login node."""
 
 
 class TimedRun(NamedTuple):
@@ -37,7 +37,7 @@ class RunCosts:
 
     def find_gradient_seconds(self) -> float | None:
         """Return the given or the timed seconds of a gradient; None if unknown."""
-        return _find_seconds(self._plain)
+        return _find_seconds(self._plain, self.machine)
 
     def estimate(self, trial: Trial) -> plan.TrialCost:
         """Return the cost of a trial on the study's first seed."""
@@ -46,12 +46,20 @@ class RunCosts:
         key = trial.to_json()
         if key not in self._costs:
             if trial.compute.mode == "measured":
-                plain = self.find_gradient_seconds() or ASSUMED_SECONDS
-                scaled = plain * trial.rank_batch / self._plain.rank_batch
-                seconds = _find_seconds(trial) or scaled
+                seconds = _find_seconds(trial, self.machine)
+                seconds = seconds or self._estimate_work(trial).gradient
                 trial = durations.with_gradient_seconds(trial, seconds)
             self._costs[key] = plan.estimate_cost(trial, machine=self.machine)
         return self._costs[key]
+
+    def _estimate_work(self, trial: Trial) -> durations.Work:
+        trial = structs.replace(trial, seed=self._seed, repeat=0)
+        if not (seconds := _find_seconds(trial, self.machine)):
+            plain = self.find_gradient_seconds() or ASSUMED_SECONDS
+            seconds = plain * trial.rank_batch / self._plain.rank_batch
+            if self._plain.compute.mode != "measured":  # its pilot does not wait
+                trial = durations.with_gradient_seconds(trial, seconds)
+        return durations.estimate_work(trial, self.machine, seconds)
 
     def time_on_mpi(self, batches: Sequence[Batch]) -> list[TimedRun]:
         """Return the runs of some batches; the first of each series has its launch."""
@@ -61,8 +69,9 @@ class RunCosts:
             is_planned = batch.purpose is not Purpose.ANSWER
             for trial in batch.trials:
                 series = identify_series(trial, self.machine, is_planned=is_planned)
+                cost, work = self.estimate(trial), self._estimate_work(trial)
                 duration = durations.split_trial(
-                    self.estimate(trial), self.machine, shares_ranks=series in launched
+                    cost, work, self.machine, shares_ranks=series in launched
                 )
                 runs.append(TimedRun(batch.purpose, trial, duration))
                 if series is not None:
@@ -81,7 +90,7 @@ class RunCosts:
         return total
 
 
-def _find_seconds(trial: Trial) -> float | None:
+def _find_seconds(trial: Trial, machine: Machine) -> float | None:
     if seconds := gradient_time.mean_seconds(trial.compute):
         return seconds / trial.compute.accumulation
-    return durations.estimate_gradient(trial) if durations.can_time(trial) else None
+    return durations.estimate_gradient(trial, machine)

@@ -25,11 +25,12 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.study import memory, plan, problem_cache, transfer_time
+from dsgd_bench.study import gpu_timing, memory, plan, problem_cache, transfer_time
 from dsgd_bench.study.ranks.series import identify_series
+from dsgd_bench.study.submission import gpu_estimate
 from dsgd_bench.trial.scoring.evaluation_limits import (
     PASSES_PER_GRADIENT,
-    evaluated_held_out,
+    count_evaluated,
 )
 
 TIMED_CALLS, TIMING_SECONDS = 5, 0.1
@@ -43,6 +44,16 @@ MPI_OVERHEAD_SECONDS = 0.5
 
 TORCH_IMPORT_SECONDS = 4.0
 """CPU time in which a new rank imports PyTorch and its optimizers."""
+
+GPU_LAUNCH_SECONDS, GPU_OVERHEAD_SECONDS = 4.0, 0.5
+"""Assumed time in which a new rank starts CUDA and NCCL, and in which any rank tests
+its transports and loads its kernels for a trial."""
+
+MAX_STAND_IN_PARAMETERS = 2_000_000
+"""The largest model for GPUs that planning runs on the CPU, to bound its time."""
+
+HOST_AVERAGING_RATE = 1.8e9
+"""Bytes per second of an all-reduce in host memory, from results/gpu/transports.txt."""
 
 TRACE_SECONDS = 0.7
 """CPU time to write the trace of a simulated trial, and to report on it."""
@@ -67,6 +78,19 @@ class Duration(NamedTuple):
         return self.setup + self.training + self.evaluation
 
 
+class Work(NamedTuple):
+    """The seconds that a problem computes, without any emulated wait.
+
+    `first_setup` is the time in which a new rank loads its libraries and builds the
+    problem, and `setup` that in which a reused rank builds it again.
+    """
+
+    gradient: float
+    evaluation: float
+    first_setup: float = 0.0
+    setup: float = 0.0
+
+
 def estimate_trials(
     trials: Sequence[Trial], machine: Machine | None = None
 ) -> list[float | None]:
@@ -80,7 +104,7 @@ def estimate_trials(
     estimates: list[float | None] = [None] * len(trials)
     for index, cost in costs.items():
         with suppress(Exception):
-            seconds = _estimate(cost, machine, is_search=False)
+            seconds = _estimate(trials[index], cost, machine, is_search=False)
             if seconds is not None and cost.trial.network:
                 seconds += TRACE_SECONDS
             estimates[index] = seconds
@@ -92,9 +116,12 @@ def estimate_trial(trial: Trial, *, is_search: bool = False) -> float | None:
 
     A run of a search is charged its whole budget, but evaluates few models.
     """
+    if is_search and trial.compute.device != "cpu" and not trial.compute.seconds:
+        return None  # the GPU of a login node must not decide where a search runs
     machine = Machine()
     try:
-        return _estimate(_estimate_cost(trial, machine), machine, is_search=is_search)
+        cost = _estimate_cost(trial, machine)
+        return _estimate(trial, cost, machine, is_search=is_search)
     except Exception:  # noqa: BLE001 (the trial reports a fault of the user's code)
         return None
 
@@ -112,30 +139,67 @@ def estimate_evaluation(trial: Trial) -> float:
     return _time_problem(_isolate_problem(trial).to_json())[1]
 
 
-def estimate_gradient(trial: Trial) -> float:
-    """Return the CPU time of one gradient, for a trial on the CPU."""
-    return _time_problem(_isolate_problem(trial).to_json())[0]
+def estimate_gradient(trial: Trial, machine: Machine) -> float | None:
+    """Return the seconds of a gradient, if this host has the device to time it."""
+    if can_time(trial):
+        return _time_problem(_isolate_problem(trial).to_json())[0]
+    timing = gpu_timing.time_problem(trial, machine)
+    return timing.trained_sample * trial.rank_batch if timing else None
+
+
+def estimate_work(trial: Trial, machine: Machine, gradient: float) -> Work:
+    """Return the work of a trial whose gradients last `gradient` seconds."""
+    is_module, is_on_gpu = trial.problem.kind == "torch", trial.compute.device != "cpu"
+    is_padded = trial.compute.mode != "measured"
+    problem, sample = problem_cache.outline_problem(trial), trial.measure.sample
+    if (is_module or not is_padded) and (
+        timing := gpu_timing.time_problem(trial, machine)
+    ):
+        gradient = timing.trained_sample * trial.rank_batch
+        evaluation = timing.evaluated_sample * count_evaluated(problem, sample)
+        return Work(gradient, evaluation, timing.first_setup, timing.setup)
+
+    if is_on_gpu and is_padded and trial.problem.kind == "resnet20":
+        gradient = min(gradient, gpu_estimate.estimate_gradient(trial))
+    evaluation = gradient * _count_evaluation_gradients(trial, problem)
+    is_small = problem.dimension <= MAX_STAND_IN_PARAMETERS and not trial.reads_images
+    if can_time(trial):
+        gradient, evaluation, _ = _time_problem(_isolate_problem(trial).to_json())
+    elif is_on_gpu and is_padded and is_small:
+        # Most of an emulated time is a wait, which an evaluation does not have.
+        on_cpu = _time_on_cpu(_isolate_problem(trial).to_json())
+        gradient, evaluation = min(gradient, on_cpu[0]), min(evaluation, on_cpu[1])
+
+    first_setup, setup = GPU_LAUNCH_SECONDS if is_on_gpu else 0.0, 0.0
+    if is_module:
+        first_setup += TORCH_IMPORT_SECONDS
+        first_setup += problem_cache.time_build(trial, is_first=True)
+        setup = problem_cache.time_build(trial, is_first=False)
+    return Work(gradient, evaluation, first_setup, setup)
 
 
 def _estimate_cost(trial: Trial, machine: Machine) -> plan.TrialCost:
     """Return the cost of a trial's first repeat, with the time of its gradients."""
     trial = structs.replace(trial, seed=trial.seed - trial.repeat, repeat=0)
-    if trial.compute.mode == "measured" and can_time(trial):
-        trial = with_gradient_seconds(trial, estimate_gradient(trial))
+    is_measured = trial.compute.mode == "measured"
+    if is_measured and (seconds := estimate_gradient(trial, machine)):
+        trial = with_gradient_seconds(trial, seconds)
     return plan.estimate_cost(trial, machine=machine)
 
 
 def _estimate(
-    cost: plan.TrialCost, machine: Machine, *, is_search: bool
+    trial: Trial, cost: plan.TrialCost, machine: Machine, *, is_search: bool
 ) -> float | None:
-    trial, is_timed = cost.trial, can_time(cost.trial)
+    trial = structs.replace(trial, seed=cost.trial.seed, repeat=0)
+    is_timed = can_time(cost.trial)
     if trial.network is not None:
         return _estimate_simulation(cost, is_search=is_search) if is_timed else None
     if cost.seconds is None or not (is_timed or trial.problem.kind == "torch"):
         return cost.seconds
     shares_ranks = identify_series(trial, machine) is not None
+    work = estimate_work(trial, machine, cost.trial.compute.seconds)
     return split_trial(
-        cost, machine, is_search=is_search, shares_ranks=shares_ranks
+        cost, work, machine, is_search=is_search, shares_ranks=shares_ranks
     ).total
 
 
@@ -169,6 +233,7 @@ def _count_steps(cost: plan.TrialCost, *, is_search: bool) -> float:
 
 def split_trial(
     cost: plan.TrialCost,
+    work: Work,
     machine: Machine,
     *,
     is_search: bool = False,
@@ -179,40 +244,36 @@ def split_trial(
     With `shares_ranks`, it needs no launch.
     """
     trial = cost.trial
-    if can_time(trial):
-        gradient, evaluation, _ = _time_problem(_isolate_problem(trial).to_json())
-    else:
-        gradient = trial.compute.seconds
-        problem = problem_cache.outline_problem(trial)
-        evaluation = gradient * _count_evaluation_gradients(trial, problem)
     cores = _count_cores(trial, machine)
 
     training = (cost.seconds or 0.0) - cost.setup_seconds
     steps = _count_steps(cost, is_search=is_search)
-    computing = steps * trial.ranks_per_worker * trial.compute.accumulation * gradient
+    gradients = steps * trial.ranks_per_worker * trial.compute.accumulation
+    computing = gradients * work.gradient
     training = min(max(training, computing / cores), trial.budget.seconds or math.inf)
 
-    setup = _estimate_setup(cost, machine, shares_ranks=shares_ranks)
+    setup = _estimate_setup(cost, work, machine, shares_ranks=shares_ranks)
     if trial.problem.kind == "torch":
         setup += WARM_UP_STEPS * training / max(cost.max_steps or 0.0, WARM_UP_STEPS)
 
     # Without a shared sample, only the leaders of groups evaluate.
     evaluators = trial.mpi_ranks if trial.measure.shared_sample else trial.ranks
-    evaluating = evaluation * count_evaluations(cost, is_search=is_search)
+    evaluating = work.evaluation * count_evaluations(cost, is_search=is_search)
     evaluating /= min(cores, evaluators)
     return Duration(setup, training, evaluating + _estimate_averaging(cost, machine))
 
 
 def _count_cores(trial: Trial, machine: Machine) -> float:
     """Return the cores, or the GPUs, on which the ranks compute."""
-    is_local = trial.planned_nodes <= 1 and memory.runs_on_this_host(machine)
-    if is_local and trial.compute.device == "cpu":
+    if trial.planned_nodes > 1 or not memory.runs_on_this_host(machine):
+        return trial.mpi_ranks
+    if trial.compute.device == "cpu":
         return min(trial.mpi_ranks, provenance.usable_cores())
-    return trial.mpi_ranks
+    return min(trial.mpi_ranks, gpu_timing.count_gpus(machine) or math.inf)
 
 
 def _estimate_setup(
-    cost: plan.TrialCost, machine: Machine, *, shares_ranks: bool = False
+    cost: plan.TrialCost, work: Work, machine: Machine, *, shares_ranks: bool
 ) -> float:
     """Return the seconds in which a trial's ranks are launched and set up."""
     trial = cost.trial
@@ -220,31 +281,27 @@ def _estimate_setup(
     is_launched = not (shares_ranks or environment.is_rank())
     if environment.is_rank():  # it may be bound, and then sees only its own cores
         ranks_per_core = 1.0
-    seconds = cost.setup_seconds - plan.TRIAL_OVERHEAD_SECONDS
+    seconds = cost.setup_seconds
+    if trial.compute.device != "cpu":  # ranks that share a GPU have their own cores
+        seconds, ranks_per_core = seconds + GPU_OVERHEAD_SECONDS, 1.0
     if is_launched:
-        seconds += plan.TRIAL_OVERHEAD_SECONDS
-    else:
-        seconds += MPI_OVERHEAD_SECONDS * ranks_per_core
-    if trial.problem.kind != "torch":
-        return seconds
-    building = problem_cache.time_build(trial, is_first=is_launched)
-    if is_launched:
-        building += TORCH_IMPORT_SECONDS
-    return seconds + building * ranks_per_core
+        return seconds + work.first_setup * ranks_per_core
+    seconds -= plan.TRIAL_OVERHEAD_SECONDS
+    return seconds + (MPI_OVERHEAD_SECONDS + work.setup) * ranks_per_core
 
 
 def _estimate_averaging(cost: plan.TrialCost, machine: Machine) -> float:
     """Return the seconds of the all-reduces that give the evaluated models."""
     trial = cost.trial
-    if trial.compute.parameters:  # snapshots have no ballast
-        return 0.0
     if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
         return 0.0
-    per_point = 2 if trial.measure.average_window else 1  # the iterate is averaged too
-    count = 1 + per_point * sum(_count_points(cost))  # one is only timed
+    count = 1 + sum(_count_points(cost))  # one is only timed
+    if trial.measure.average_window:  # the final iterate is averaged too
+        count += 1
     unthrottled = structs.replace(trial, slowdown=SlowdownSpec())
-    seconds = transfer_time.estimate_all_reduce(unthrottled, cost.model_bytes, machine)
-    return count * seconds
+    nbytes = cost.snapshot_bytes
+    seconds = transfer_time.estimate_all_reduce(unthrottled, nbytes, machine)
+    return count * max(seconds, nbytes / HOST_AVERAGING_RATE)
 
 
 def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
@@ -255,6 +312,9 @@ def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
     if cost.snapshots and cost.snapshots.kept:  # a point needs a snapshot or the end
         points = min(points, cost.snapshots.kept + 1)
         bisections = min(bisections, cost.snapshots.kept + 1 - points)
+        if trial.measure.shared_sample:  # it bisects the snapshots of one interval
+            per_interval = cost.snapshots.kept / max(points - 1, 1)
+            bisections = min(bisections, math.ceil(math.log2(per_interval)))
     return points, bisections
 
 
@@ -299,11 +359,18 @@ def _time_problem(encoded_trial: str) -> tuple[float, float, int]:
     return gradient, evaluation, x.nbytes
 
 
+@lru_cache
+def _time_on_cpu(encoded_trial: str) -> tuple[float, float]:
+    """Return upper bounds on the seconds of a gradient and an evaluation on a GPU."""
+    with suppress(Exception):  # the user's code may run only on GPUs
+        if can_time(Trial.from_json(encoded_trial)):
+            return _time_problem(encoded_trial)[:2]
+    return math.inf, math.inf
+
+
 def _count_evaluation_gradients(trial: Trial, problem: Problem) -> float:
     """Return the number of gradients that cost as much as one evaluation."""
-    sample = trial.measure.sample
-    samples = min(problem.samples, sample or math.inf)
-    samples += evaluated_held_out(problem, sample)
+    samples = count_evaluated(problem, trial.measure.sample)
     return samples / trial.rank_batch / PASSES_PER_GRADIENT
 
 

@@ -405,7 +405,7 @@ def _describe_snapshots(cost: plan.TrialCost) -> str:
     budget = cost.snapshots
     if budget is None:
         return ""
-    size = f"snapshots of {format_size(cost.model_bytes)}"
+    size = f"snapshots of {format_size(cost.snapshot_bytes)}"
     if budget.limited:
         return (
             f"{size} on {cost.trial.mpi_ranks} ranks: "
@@ -413,7 +413,7 @@ def _describe_snapshots(cost: plan.TrialCost) -> str:
             f"instead of {budget.requested}, so the loss curve and the time to target "
             "are coarser; measure.snapshot_gib sets the budget"
         )
-    if budget.available_bytes is None and budget.kept * cost.model_bytes > plan.GIB:
+    if budget.available_bytes is None and budget.kept * cost.snapshot_bytes > plan.GIB:
         return (
             f"{size}: the memory of the nodes is unknown here; the ranks check it "
             f"before they allocate, and may keep fewer than {budget.kept}"

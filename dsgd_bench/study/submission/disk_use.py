@@ -23,7 +23,7 @@ def estimate_result_bytes(cost: TrialCost) -> float | None:
         return None
     step_bytes = RECORD_BYTES * cost.max_steps * cost.trial.ranks
     models = SAVED_MODELS if cost.trial.measure.save_models else 0
-    return TRIAL_BYTES + step_bytes + models * _trained_bytes(cost)
+    return TRIAL_BYTES + step_bytes + models * cost.snapshot_bytes
 
 
 def estimate_checkpoint_bytes(cost: TrialCost) -> float:
@@ -35,7 +35,7 @@ def estimate_checkpoint_bytes(cost: TrialCost) -> float:
     state = demand.vectors / 2 if trial.pauses else demand.vectors
     snapshots = cost.snapshots.kept if cost.snapshots else 0
     vectors = trial.ranks * state + demand.server_vectors
-    rank_bytes = CHECKPOINT_FILE_BYTES + snapshots * _trained_bytes(cost)
+    rank_bytes = CHECKPOINT_FILE_BYTES + snapshots * cost.snapshot_bytes
     if not trial.pauses:  # otherwise the rows are in a file of their own
         rank_bytes += RECORD_BYTES * math.ceil(cost.max_steps or 0)
     return 2 * (vectors * _stored_vector_bytes(cost) + trial.ranks * rank_bytes)
@@ -48,11 +48,3 @@ def _stored_vector_bytes(cost: TrialCost) -> int:
     problem = outline_problem(cost.trial)
     runs = 2 * problem.dimension  # each trained parameter, and the ballast after it
     return run_lengths.estimate_bytes(runs, parameters, problem.dtype.itemsize)
-
-
-def _trained_bytes(cost: TrialCost) -> int:
-    """Return the size of a snapshot or a saved model, which have no ballast."""
-    if not cost.trial.compute.parameters:
-        return cost.model_bytes
-    problem = outline_problem(cost.trial)
-    return problem.dimension * problem.dtype.itemsize

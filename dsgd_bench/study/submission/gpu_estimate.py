@@ -33,12 +33,17 @@ def applies_to(trial: Trial) -> bool:
     return is_timed_on_gpu and is_resnet and not trial.budget.seconds
 
 
+def estimate_gradient(trial: Trial) -> float:
+    """Return the seconds of a rank's gradient on the H200."""
+    return FIXED_SECONDS + SECONDS_PER_IMAGE * trial.rank_batch
+
+
 def add_duration(cost: plan.TrialCost) -> plan.TrialCost:
     """Return a trial's cost with the estimated seconds, if the estimate applies."""
     trial = cost.trial
     if not applies_to(trial):
         return cost
-    gradient_seconds = FIXED_SECONDS + SECONDS_PER_IMAGE * trial.rank_batch
+    gradient_seconds = estimate_gradient(trial)
     compute = structs.replace(trial.compute, mode="emulated", seconds=gradient_seconds)
     emulated = plan.estimate_cost(structs.replace(trial, compute=compute, seed=0))
     steps = cost.max_steps or 0.0

@@ -80,6 +80,12 @@ def evaluated_held_out(problem: Problem, sample: int) -> int:
     return held
 
 
+def count_evaluated(problem: Problem, sample: int) -> int:
+    """Return the training and held-out samples in an evaluation of this size."""
+    trained = extras_of(problem).evaluated_samples or problem.samples
+    return min(trained, sample or trained) + evaluated_held_out(problem, sample)
+
+
 def choose_limits(
     measure: MeasureSpec, problem: Problem, training_samples: float
 ) -> EvaluationLimits:

@@ -1,5 +1,6 @@
 """The cost of a workload's sweep."""
 
+import os
 import re
 import shlex
 from pathlib import Path
@@ -7,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.study import problem_cache
+from dsgd_bench.study import gpu_timing, problem_cache
+from tests.support import emulated_cuda
 
 pytestmark = pytest.mark.slow
 
@@ -62,6 +64,56 @@ def test_an_unknown_gradient_time_is_called_assumed(capsys):
     assert "estimated duration unknown" in output
     assert "at 100 ms per gradient" in output
     assert "that gradient time is assumed" in output
+
+
+@pytest.fixture
+def gpu_at_hand(monkeypatch):
+    """Give this host one GPU, which is emulated in the process that times a model."""
+    if reason := emulated_cuda.why_unavailable():
+        pytest.skip(reason)
+    Path("site").mkdir()
+    Path("site/sitecustomize.py").write_text(
+        "from tests.support import emulated_cuda\nemulated_cuda.install()\n"
+    )
+    paths = Path("site").absolute(), Path(__file__).parents[3]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, paths)))
+    monkeypatch.setattr(gpu_timing, "_count_visible_gpus", lambda: 1)
+    monkeypatch.setattr(gpu_timing, "_timings", {})
+
+
+SLOW_ON_GPUS = """
+import time
+
+class Slow(torch.nn.Linear):
+    def forward(self, x):
+        time.sleep(0.15 if x.is_cuda and self.training else 0.0)
+        return super().forward(x)
+"""
+
+
+@pytest.mark.timeout(300)
+def test_a_gpu_at_hand_times_the_gradient_once(gpu_at_hand, capsys):
+    slow = WORKLOAD.replace("torch.nn.Linear(3, 1)", "Slow(3, 1)") + SLOW_ON_GPUS
+    Path("mine.py").write_text(slow)
+    line = f"plan {SWEEP} --set compute.device=cuda --set study.ranks=2"
+    assert dispatch.main(shlex.split(line)) == 0
+    output, notes = capsys.readouterr()
+    assert float(re.search(r"at ([\d.e+]+) ms per gradient", output)[1]) >= 150
+    assert "assumed" not in output
+    assert notes.count("timing a gradient on the GPU") == 1
+
+
+def test_the_gpu_of_a_login_node_is_left_alone(gpu_at_hand, capsys):
+    output = plan(f"{SWEEP} --machine slurm-gpu --set compute.device=cuda", capsys)
+    assert "that gradient time is assumed" in output
+    assert not gpu_timing._timings
+
+
+def test_a_padded_gradient_does_not_price_the_evaluation_on_gpus(capsys):
+    options = "--machine slurm-gpu --set compute.device=cuda --gradient-time 9s"
+    output = plan(f"{SWEEP} {options}", capsys)
+    phases = re.search(r"training ([\d.]+), evaluation ([\d.e-]+)", output)
+    assert float(phases[2]) < float(phases[1]) / 100
 
 
 def test_a_plan_builds_the_workload_twice(capsys):

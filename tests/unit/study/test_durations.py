@@ -7,11 +7,15 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
+from dsgd_bench.cli.commands.plan import _describe_snapshots
 from dsgd_bench.config import networks, read_study
+from dsgd_bench.config.machine import read_machine
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.spec.memory import SnapshotBudget
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study import durations, plan, problem_cache
+from dsgd_bench.study.batch_costs import RunCosts
+from dsgd_bench.sweep.stages import Batch, Purpose
 
 
 def test_a_simulated_trial_is_charged_for_its_trace_and_a_pilots_run_is_not():
@@ -75,6 +79,35 @@ def test_ranks_that_share_a_core_set_up_one_after_another(monkeypatch):
     assert estimates[2] == pytest.approx(estimates[8] + waiting)
 
 
+@pytest.mark.parametrize(
+    "changes", [(), ("compute.parameters=25600000",), ("problem.hidden=[8]",)]
+)
+def test_an_evaluation_on_gpus_does_not_wait_as_a_gradient_does(changes):
+    def estimate_evaluation(gradient_seconds):
+        study = read_study(
+            "sweep",
+            [
+                *("algorithm.kind=adpsgd", "slowdown.kind=none", "study.ranks=2"),
+                *("compute.device=cuda", f"compute.seconds={gradient_seconds}"),
+                *changes,
+            ],
+        )
+        machine = read_machine("slurm-gpu")
+        batch = Batch(Purpose.ANSWER, study.trials[:1])
+        (run,) = RunCosts(study, machine).time_on_mpi([batch])
+        return run.duration.evaluation
+
+    assert estimate_evaluation(50.0) == estimate_evaluation(5.0) > 0
+
+
+def test_snapshots_have_no_ballast():
+    changes = "slowdown.kind=none", "study.ranks=2", "compute.parameters=124000000"
+    trial = read_study("sweep", changes).trials[0]
+    cost = plan.estimate_cost(trial)
+    assert (cost.model_bytes, cost.snapshot_bytes) == (4 * 124_000_000, 4 * 2410)
+    assert _describe_snapshots(cost) == ""
+
+
 def estimate_workload(monkeypatch, kind, *changes, build=0.0, bandwidth=1e9):
     """Return the phases of a trial of 1M parameters on two hosts, with 4 snapshots."""
     changes = (
@@ -86,11 +119,14 @@ def estimate_workload(monkeypatch, kind, *changes, build=0.0, bandwidth=1e9):
     cost = plan.estimate_cost(trial, machine=machine)
     workload = structs.replace(trial, problem=ProblemSpec("torch"))
     snapshots = SnapshotBudget(kept=4, requested=4)
-    cost = replace(cost, trial=workload, model_bytes=4_000_000, snapshots=snapshots)
+    cost = replace(cost, trial=workload, snapshot_bytes=4_000_000, snapshots=snapshots)
     monkeypatch.setattr(durations, "_time_problem", lambda _: (0.0, 0.0, 4_000_000))
     monkeypatch.setattr(durations, "can_time", lambda _: True)
     monkeypatch.setattr(problem_cache, "time_build", lambda *_, **__: build)
-    return durations.split_trial(cost, machine)
+    problem = problem_cache.outline_problem(trial)
+    monkeypatch.setattr(problem_cache, "outline_problem", lambda _: problem)
+    work = durations.estimate_work(workload, machine, trial.compute.seconds)
+    return durations.split_trial(cost, work, machine)
 
 
 def test_a_launch_imports_pytorch_builds_the_workload_and_warms_up(monkeypatch):
@@ -101,7 +137,7 @@ def test_a_launch_imports_pytorch_builds_the_workload_and_warms_up(monkeypatch):
 
 @pytest.mark.parametrize(
     ("kind", "window", "all_reduces"),
-    [("sgp", 0.0, 1 + 5), ("sgp", 0.1, 1 + 2 * 5), ("allreduce", 0.1, 0)],
+    [("sgp", 0.0, 1 + 5), ("sgp", 0.1, 1 + 5 + 1), ("allreduce", 0.1, 0)],
 )
 def test_an_evaluation_averages_replicas_that_differ(
     monkeypatch, kind, window, all_reduces
