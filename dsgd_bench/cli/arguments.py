@@ -39,18 +39,6 @@ def format_section(title: str, summaries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *lines])
 
 
-def add_report_settings_option(command: argparse.ArgumentParser) -> None:
-    """Add ``--set`` to a command that reads stored results."""
-    command.add_argument(
-        "--set",
-        action="append",
-        default=[],
-        metavar="KEY=VALUE",
-        help="predict the standard benchmark's hours for another model, as in "
-        "benchmark.critical_batch=8192 (default: as in the latest trial)",
-    )
-
-
 def add_results_option(command: argparse.ArgumentParser) -> None:
     """Add the ``--results`` option."""
     command.add_argument(
@@ -58,15 +46,6 @@ def add_results_option(command: argparse.ArgumentParser) -> None:
         type=Path,
         default=Path("results"),
         help="root folder for results, with one subfolder per study (default: results)",
-    )
-
-
-def add_mllog_option(command: argparse.ArgumentParser) -> None:
-    """Add the ``--mllog`` option, which prints results in MLPerf's logging format."""
-    command.add_argument(
-        "--mllog",
-        action="store_true",
-        help="also print each trial in the MLPerf logging format",
     )
 
 

@@ -78,7 +78,7 @@ def _print_paragraphs(paragraphs: Sequence[str]) -> None:
 
 
 def add_output_options(command: argparse.ArgumentParser) -> None:
-    """Add ``--verbose`` and ``--fom`` to a command."""
+    """Add ``--verbose``, ``--fom`` and ``--mllog`` to a command."""
     command.add_argument(
         "-v",
         "--verbose",
@@ -90,4 +90,9 @@ def add_output_options(command: argparse.ArgumentParser) -> None:
         "--fom",
         action="store_true",
         help="print the FOM lines and the result line even on a terminal",
+    )
+    command.add_argument(
+        "--mllog",
+        action="store_true",
+        help="also print each trial in the MLPerf logging format",
     )

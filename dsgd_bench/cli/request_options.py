@@ -12,13 +12,19 @@ from pathlib import Path
 from typing import Any
 
 from dsgd_bench.cli import study_options
-from dsgd_bench.cli.arguments import MACHINE_HELP, add_mllog_option, add_results_option
+from dsgd_bench.cli.arguments import MACHINE_HELP, add_results_option
 from dsgd_bench.cli.output_options import add_output_options
 from dsgd_bench.host import environment
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
 from dsgd_bench.spec.network import DEFAULT_PRESET
-from dsgd_bench.spec.request import ClusterOptions, Command, PlanOptions, Request
+from dsgd_bench.spec.request import (
+    ClusterOptions,
+    Command,
+    Option,
+    PlanOptions,
+    Request,
+)
 
 STUDY_HELP = "study file, or the name of a shipped study, such as sweep"
 
@@ -48,7 +54,7 @@ OPTIONS = {
         metavar="N",
     ),
     "--bandwidth": _row(
-        "run simulate submit plan tune status",
+        "run simulate submit plan tune",
         "simulated bandwidth of a node, all NICs together, in bit/s, such as 25G "
         "(default: from the machine file or the profile)",
         type=argument_types.parse_bandwidth,
@@ -144,16 +150,16 @@ OPTIONS = {
 }
 """The commands that take each option, and its arguments of ``add_argument``."""
 
+HIDDEN = {"help": argparse.SUPPRESS}  # the resolution rejects the option with a reason
+
 OWN_KEYWORDS: dict[tuple[str, str], dict[str, Any]] = {
     ("submit", "--machine"): {
         "required": True,
         "help": f"{MACHINE_HELP}; it must have a [slurm] or [local] table (required)",
     },
-    # These commands reject it with a reason.
-    **{
-        (name, "--bandwidth"): {"help": argparse.SUPPRESS}
-        for name in ("run", "submit", "plan", "status")
-    },
+    ("run", "--bandwidth"): HIDDEN,
+    ("submit", "--bandwidth"): HIDDEN,
+    ("plan", "--bandwidth"): HIDDEN,
 }
 """The arguments of ``add_argument`` that differ for one command."""
 
@@ -171,7 +177,6 @@ def add_request_options(
             command.set_defaults(**{flag.lstrip("-").replace("-", "_"): None})
     if name in ("run", "simulate", "plan"):
         add_output_options(command)
-        add_mllog_option(command)
     if name != "efficiency":
         hidden = ["--precision"] if name == "simulate" else []  # rejected with a reason
         study_options.add_model_options(command, hidden=hidden)
@@ -182,6 +187,7 @@ def read_request(arguments: argparse.Namespace, command: Command) -> Request:
     changes = list(arguments.set)
     if arguments.compute_from:
         changes.append(_format_resampling(arguments.compute_from))
+    flags = {change.flag for change in changes if isinstance(change, Option)}
     return Request(
         command=command,
         study=arguments.study,
@@ -204,7 +210,7 @@ def read_request(arguments: argparse.Namespace, command: Command) -> Request:
             reruns_disturbed=bool(arguments.rerun_disturbed),
         ),
         results=arguments.results,
-        is_part=bool(arguments.ranks or arguments.nodes),
+        is_part=bool(arguments.ranks or "--nodes" in flags),
         processes=arguments.j,
         line=_format_command_line(arguments),
     )

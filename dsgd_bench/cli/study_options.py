@@ -18,7 +18,7 @@ Any other option belongs in `request_options`.
 import argparse
 import json
 import re
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -200,20 +200,6 @@ HELP_GROUPS = {
 """The headings with which a command's help begins, and their options."""
 
 
-class _NodesAction(argparse.Action):
-    """The ``--nodes`` option, which is short for ``--set study.nodes=...``."""
-
-    def __call__(
-        self,
-        parser: argparse.ArgumentParser,  # noqa: ARG002
-        namespace: argparse.Namespace,
-        values: str | Sequence[Any] | None,
-        option_string: str | None = None,  # noqa: ARG002
-    ) -> None:
-        namespace.nodes = [*(namespace.nodes or ()), *(values or ())]
-        namespace.set = [*namespace.set, f"study.nodes={namespace.nodes}"]
-
-
 class _OptionAction(argparse.Action):
     """An option that appends an `Option`, with the earlier values of a list."""
 
@@ -242,6 +228,8 @@ def _parse_option(flag: str, text: str, earlier: dict[str, list[Any]]) -> Option
         values = _parse_values(OPTIONS[flag], text)
         if flag != "--add":
             return Option(flag, values)
+    elif flag == "--nodes":
+        values = argument_types.parse_node_counts(text)
     else:
         values = [name.strip() for name in text.strip("[]").split(",")]
         if not all(values):
@@ -309,7 +297,15 @@ def _is_ambiguous(text: str, number_with_comma: str) -> bool:
 
 
 def add_report_options(command: argparse.ArgumentParser) -> None:
-    """Add the `REPORT_OPTIONS` to a command that has ``--set``."""
+    """Add ``--set`` and the `REPORT_OPTIONS` to a command that reads results."""
+    command.add_argument(
+        "--set",
+        action="append",
+        default=[],
+        metavar="KEY=VALUE",
+        help="predict the standard benchmark's hours for another model, as in "
+        "benchmark.critical_batch=8192 (default: as in the latest trial)",
+    )
     group = command.add_argument_group(STANDARD_TITLE, STANDARD_DESCRIPTION)
     for flag in REPORT_OPTIONS:
         group.add_argument(
@@ -339,8 +335,7 @@ def add_study_and_sizes(command: argparse.ArgumentParser, description: str) -> N
     )
     command.add_argument(
         "--nodes",
-        type=argument_types.parse_node_counts,
-        action=_NodesAction,
+        action=_OptionAction,
         metavar="N,N,...",
         help="run on each of these numbers of nodes (default: the sizes of the study)",
     )

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from functools import cached_property
+from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -102,13 +103,13 @@ DEFAULT_CLUSTER = Cluster()
 
 def describe_cluster(
     file: MachineFile,
-    profile: str | None = None,
+    profile: str | PathLike[str] | None = None,
     gpus_per_node: int | None = None,
     bandwidth: float | None = None,
 ) -> Cluster:
     """Return the cluster of a machine file, whose values the options replace."""
     return Cluster(
-        profile or file.profile or None,
+        str(profile or file.profile) or None,
         gpus_per_node or max(file.node_sizes, default=None),
         bandwidth or file.links.bandwidth or None,
         requests_gpus=bool(file.slurm and gpus.count_per_node(file.slurm)),

@@ -17,7 +17,6 @@ from dsgd_bench.config.validation import link_rates
 from dsgd_bench.config.validation.checks import check_trial
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.network import (
-    DEFAULT_PRESET,
     GPU_UPDATE,
     PCIE_STAGING,
     PRESET_SOURCES,
@@ -57,7 +56,7 @@ def place_trial(
         network = cluster.change_nodes(own)
     else:
         network = network_for(trial, cluster, group_ranks)
-    has_gpus = cluster.requests_gpus or network.name in PRESET_SOURCES
+    has_gpus = cluster.has_gpus or network.name in PRESET_SOURCES
     if not has_gpus or (own and not tables):  # a trace keeps its costs
         return network
     keys = sweep.list_keys(tables or {}, "network")
@@ -123,10 +122,9 @@ def with_simulated_network(
     study = benchmark_targets.with_simulated_gradients(study)
     check_profile(study, cluster)
     has_table = has_network(study)
-    if not (has_table or study.node_sizes or cluster.profile):
-        study = with_nodes_of(study, replace(cluster, profile=DEFAULT_PRESET))
-    else:
-        study = with_nodes_of(study, cluster)
+    if not study.node_sizes:  # the default preset then gives the size of a node too
+        cluster = replace(cluster, profile=cluster.name)
+    study = with_nodes_of(study, cluster)
     written = [x for x in study.trials if not x.cell.is_per_node] or study.trials
     group_ranks = math.lcm(*(trial.ranks_per_worker for trial in written))
     choose_network = partial(

@@ -18,6 +18,7 @@ AnyStudy: TypeAlias = Study | str | PathLike[str] | Mapping[str, Any]
 Command = Literal["run", "simulate", "submit", "plan", "tune", "status"]
 
 STUDY_KEYS = {
+    "--nodes": "study.nodes",
     "--algorithms": "axes.algorithms",
     "--slowdowns": "axes.slowdowns",
     "--parameters": "compute.parameters",
@@ -32,6 +33,7 @@ STUDY_KEYS = {
 """The key of each `Option` in a study that trains."""
 
 BENCHMARK_KEYS = {
+    "--nodes": "study.nodes",
     "--size": "benchmark.size",
     "--parameters": "problem.dimension",
     "--trainable-parameters": "problem.dimension",
@@ -68,7 +70,7 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     """
 
     machine: str | PathLike[str] | None = None
-    profile: str | None = None
+    profile: str | PathLike[str] | None = None
     gpus_per_node: int | None = None
     bandwidth: float | None = None
     transport: Literal["auto", "shared", "mpi"] | None = None
@@ -119,13 +121,6 @@ class Request(Struct, frozen=True, kw_only=True):
     shows_progress: bool = True
     line: str = ""
     is_call: bool = False
-
-    @property
-    def nodes_of(self) -> Literal["job", "machine", "network"]:
-        """Whose nodes the study gets; see `study.preparation.Site`."""
-        if self.command == "simulate":
-            return "network"
-        return "machine" if self.command in ("submit", "tune") else "job"
 
     @property
     def options(self) -> dict[str, list[Any]]:

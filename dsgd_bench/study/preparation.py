@@ -32,6 +32,8 @@ from dsgd_bench.study import (
 )
 from dsgd_bench.study.reuse import earlier_sizes
 
+NodesOf = Literal["job", "machine", "network"]
+
 FULL_BATCHES = "the workload fails on the batch sizes that balancing chooses"
 
 
@@ -57,7 +59,7 @@ class Site:
     """
 
     machine: Machine
-    nodes_of: Literal["job", "machine", "network"] = "job"
+    nodes_of: NodesOf = "job"
     rank_nodes: Sequence[str] = ()
     gather_gpus: Callable[[], Sequence[str]] = tuple
     gather_places: Callable[[], Sequence[LocalPlacement]] = tuple

@@ -34,7 +34,7 @@ from dsgd_bench.spec.machine import Machine, MachineFile
 from dsgd_bench.spec.request import AnyStudy, Request
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import allocation, loader, plan, preparation
-from dsgd_bench.study.preparation import Site
+from dsgd_bench.study.preparation import NodesOf, Site
 from dsgd_bench.study.reuse import review
 
 
@@ -47,6 +47,13 @@ class JobFacts(NamedTuple):
 
 
 NO_JOB = JobFacts()
+
+NODES_OF: dict[str, NodesOf] = {
+    "simulate": "network",
+    "submit": "machine",
+    "tune": "machine",
+}
+"""The commands whose studies do not run in the enclosing job; see `Site`."""
 
 
 @dataclass(frozen=True)
@@ -153,7 +160,7 @@ def describe_site(request: Request, job: JobFacts = NO_JOB) -> Site:
             cluster = DEFAULT_CLUSTER
     return Site(
         machine,
-        request.nodes_of,
+        NODES_OF.get(request.command, "job"),
         *job,
         cluster=cluster,
         trains=request.command in ("run", "submit"),
@@ -171,7 +178,7 @@ def _change_machine(machine: Machine, request: Request) -> Machine:
         return structs.replace(machine, ranks_per_node=count)
     slurm = structs.replace(machine.slurm, gpus_per_node=count, ranks_per_node=count)
     requested = gpus.count_own_request(slurm)
-    if request.nodes_of == "machine" and requested and requested != count:
+    if request.command in NODES_OF and requested and requested != count:
         raise ConfigError(
             f"--gpus-per-node is {count}, but slurm.options or the template requests "
             f"{requested} per node with an option such as --gres: change that request, "

@@ -4,7 +4,7 @@ import argparse
 import re
 from typing import TYPE_CHECKING
 
-from dsgd_bench.cli.arguments import Subparsers, add_command, add_report_settings_option
+from dsgd_bench.cli.arguments import Subparsers, add_command
 from dsgd_bench.cli.exit_codes import FAILED, REGRESSION, VERIFICATION_FAILED
 from dsgd_bench.cli.study_options import add_report_options
 from dsgd_bench.errors import ConfigError
@@ -56,7 +56,6 @@ def add_parser(subparsers: Subparsers) -> None:
         "significantly slower by more than this percentage, such as 5%% "
         "(default: no limit)",
     )
-    add_report_settings_option(command)
     add_report_options(command)
     command.set_defaults(handler=execute)
 

@@ -7,8 +7,6 @@ from pathlib import Path
 from dsgd_bench.cli.arguments import (
     Subparsers,
     add_command,
-    add_mllog_option,
-    add_report_settings_option,
 )
 from dsgd_bench.cli.exit_codes import FAILED
 from dsgd_bench.cli.output_options import OutputMode, add_output_options
@@ -58,9 +56,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="first simulate and store the seeds that a sweep's speedups lack, at "
         "all of its sizes",
     )
-    add_report_settings_option(command)
     add_output_options(command)
-    add_mllog_option(command)
     add_report_options(command)
     command.set_defaults(handler=execute)
 

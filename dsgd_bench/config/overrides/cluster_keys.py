@@ -44,8 +44,8 @@ def settle_network(
         cluster = replace(cluster, bandwidth=options.bandwidth)
     own_keys = {key.split(".")[1] for key in sweep.list_keys(tables, NETWORK)}
     has_links = "network.preset" in changed_keys or not own_keys.isdisjoint(LINK_KEYS)
-    if has_links:
-        cluster = replace(cluster, profile=options.profile)
+    if has_links and not options.profile:
+        cluster = replace(cluster, profile=None)
 
     if cluster.measured:
         if NETWORK in changed and not has_links:

@@ -30,7 +30,7 @@ SWEEP_SIZES = {"small": "sweep", "large": "sweep-large"}
 
 SIZE_OPTIONS = ("--parameters", "--trainable-parameters")
 
-LIST_OPTIONS = ("--algorithms", "--slowdowns", "--add")
+LIST_OPTIONS = ("--nodes", "--algorithms", "--slowdowns", "--add")
 """The options whose keys take a list, even of one value."""
 
 

@@ -11,7 +11,6 @@ from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.batch_costs import RunCosts
 from dsgd_bench.study.experiments import is_workload
@@ -29,11 +28,7 @@ Size = tuple[PlanRequest, Progress]
 
 
 def review_sizes(
-    submission: Submission,
-    machine: Machine,
-    *,
-    reruns_disturbed: bool,
-    dry_run: bool,
+    submission: Submission, *, reruns_disturbed: bool, dry_run: bool
 ) -> list[Size]:
     """Return the progress of each size without its stale runs, the largest first.
 
@@ -42,7 +37,7 @@ def review_sizes(
     ConfigError
         If the stored runs of the pilot rule out a comparison.
     """
-    study, folder = submission.study, submission.folder
+    study, folder, machine = submission.study, submission.folder, submission.machine
     sizes = sorted({(x.mpi_ranks, x.nodes) for x in study.trials}, reverse=True)
     requests = [plan_job.build_request(submission, "sweep", *size) for size in sizes]
     experiments = [request.read_experiment() for request in requests]

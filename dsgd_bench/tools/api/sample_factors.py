@@ -11,7 +11,7 @@ from threadpoolctl import threadpool_limits
 from dsgd_bench.api.execution import build_request
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec.request import AnyStudy
+from dsgd_bench.spec.request import AnyStudy, ClusterOptions
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.resolution import resolve
 from dsgd_bench.tools.api.tuning import describe_searches
@@ -80,15 +80,9 @@ def efficiency(  # noqa: PLR0913 (mirrors the command-line options)
     >>> import dsgd_bench as db
     >>> print(db.efficiency("mine.toml", jobs=2))  # doctest: +SKIP
     """
+    cluster = ClusterOptions(machine=machine, profile=profile)
     request = build_request(
-        "tune",
-        study,
-        ranks,
-        machine=machine,
-        results=results,
-        progress=progress,
-        profile=profile,
-        jobs=jobs,
+        "tune", study, ranks, cluster, results, progress=progress, jobs=jobs
     )
     resolution = resolve(request)
     resolved, setup = resolution.study, describe_searches(resolution)

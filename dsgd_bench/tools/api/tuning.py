@@ -13,7 +13,7 @@ from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files, printing
 from dsgd_bench.spec.network import DEFAULT_PRESET
-from dsgd_bench.spec.request import AnyStudy
+from dsgd_bench.spec.request import AnyStudy, ClusterOptions
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.loader import read_study
 from dsgd_bench.study.resolution import Resolution, resolve
@@ -76,15 +76,9 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
     >>> import dsgd_bench as db
     >>> results = db.simulate(db.tune("smoke", jobs=2))  # doctest: +SKIP
     """
+    cluster = ClusterOptions(machine=machine, profile=profile)
     request = build_request(
-        "tune",
-        study,
-        ranks,
-        machine=machine,
-        results=results,
-        progress=progress,
-        profile=profile,
-        jobs=jobs,
+        "tune", study, ranks, cluster, results, progress=progress, jobs=jobs
     )
     resolution = resolve(request)
     resolved, setup = resolution.study, describe_searches(resolution)

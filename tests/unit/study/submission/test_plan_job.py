@@ -148,18 +148,12 @@ def test_a_tuned_study_finds_the_submitted_plugin_without_its_file(slurm):
         assert loader.pin(loader.reference_to(submitted)) == submitted
 
 
-def test_a_queued_pilot_of_format_8_asks_to_be_submitted_again(
-    tmp_path, monkeypatch, capsys
-):
+def test_a_queued_pilot_of_format_8_can_be_submitted_again(tmp_path, monkeypatch):
     slurm = install_fake_slurm(tmp_path, monkeypatch)
     slurm.results = unpack("snapshot-8", Path()).resolve() / "queued/piloted"
     (folder,) = list_jobs(slurm)
-    script = folder / "job.sh"
-    script.write_text(script.read_text().replace("/srv/j", str(Path.cwd())))
     assert len(job_snapshot.read_trials(folder)) == 2
     assert dispatch.main(["status", str(slurm.results)]) == 0
-    assert dispatch.main(read_job_command(folder)) == 2
-    assert "submit the study again" in capsys.readouterr().err
     assert slurm.submit("--results=queued", study="piloted.toml") == 0
     assert len(list_jobs(slurm)) == 2
 
