@@ -5,11 +5,15 @@ them:
 
     tau or alpha of diloco                      4
     several unsharded ranks in a worker         8
-    transport="ipc", the default on one node    4 for adpsgd, and dasgd unless every=1
+    transport="ipc", the default on one node    4 for adpsgd, and 6 in 16 bits
+                                                4 for dasgd unless every=1
+                                                4 to 8 for sgp and odsgd
     16-bit messages to a parameter server       2
     writes to parameters inside the block       8, except under allreduce and localsgd
 
-Without NCCL, an all-reduce also pins up to 4 bytes per parameter of host memory.
+Without NCCL, an all-reduce takes up to 4 bytes per parameter more. With IPC that is
+at most 512 MiB of GPU memory, and otherwise pinned host memory. With IPC,
+``averaged()`` takes up to 16 more, but only if twice as much is free.
 
 This module does not import PyTorch.
 """

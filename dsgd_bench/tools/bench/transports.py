@@ -178,14 +178,11 @@ def _operations(fabric: Any, x: Array, transport: str) -> Any:
                 partial(replicas.average_with, 1 - fabric.rank),
                 time_on_rank_zero,
             )
-    if transport != "ipc":
-        out, into, other = x.copy(), np.empty_like(x), 1 - fabric.rank
-        with NeighborExchange(fabric) as exchange:
-            run: Callable[[], None] = partial(
-                exchange.run, [(out, other)], [(into, other)]
-            )
-            yield "exchange", run, time_on_both_ranks
-        yield "all-reduce", partial(fabric.average, x), time_on_both_ranks
+    out, into, other = x.copy(), np.empty_like(x), 1 - fabric.rank
+    with NeighborExchange(fabric) as exchange:
+        run: Callable[[], None] = partial(exchange.run, [(out, other)], [(into, other)])
+        yield "exchange", run, time_on_both_ranks
+    yield "all-reduce", partial(fabric.average, x), time_on_both_ranks
 
 
 def format_results(

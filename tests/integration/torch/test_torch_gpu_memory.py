@@ -21,6 +21,7 @@ CHECKS = (
     "diloco_offloaded",
     "diloco_streaming",
     "ipc_adds_what_the_manual_says",
+    "averaging_on_the_gpu_adds_what_the_manual_says",
     "dasgd_without_sum_buffers_loses_no_update",
     "spared_vectors_change_no_result",
     "sixteen_bits_need_no_further_vector",

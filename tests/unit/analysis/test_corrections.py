@@ -63,6 +63,26 @@ def test_powersgd_on_a_gpu_was_slow_up_to_0_13(device, earlier, is_slow):
 
 
 @pytest.mark.parametrize(
+    ("kind", "settings", "staging", "fault"),
+    [
+        ("sgp", {}, 0.5, "host memory"),
+        ("dasgd", {"algorithm.communication_dtype": "bfloat16"}, 0.0, "host memory"),
+        ("adpsgd", LINKS, 0.0, "did not average"),
+        ("adpsgd", {}, 0.0, ""),
+    ],
+)
+def test_faults_on_one_gpu_node_up_to_0_14(kind, settings, staging, fault):
+    def find_fault(number, windows):
+        provenance = {revision.KEY: number, "gpu_transport": {"windows": windows}}
+        run, *_ = measured(kind, settings, 1, provenance)
+        run = replace(run, times=replace(run.times, staging_fraction=staging))
+        return corrections.find_repaired_fault(run, ())
+
+    assert fault in find_fault(5, "ipc") if fault else not find_fault(5, "ipc")
+    assert find_fault(6, "ipc") == find_fault(5, "staged") == ""
+
+
+@pytest.mark.parametrize(
     ("mode", "nodes", "is_slow"),
     [("measured", 2, True), ("emulated", 2, False), ("measured", 1, False)],
 )

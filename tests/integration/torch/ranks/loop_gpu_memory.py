@@ -78,12 +78,22 @@ def check_row(kind, expected, settings=None, *, offloads=False, **options):
     assert expected <= counted < expected + SLACK_BYTES, counted
 
 
+@mock.patch("dsgd_bench.pytorch.runs.distributed.AVERAGING_FREE_VECTORS", 10**12)
 def ipc_adds_what_the_manual_says():
     rows = ("adpsgd", {}, 4), ("dasgd", {"every": 1}, 0), ("dasgd", {"every": 2}, 4)
+    rows += ("adpsgd", {"communication_dtype": "bfloat16"}, 6), ("sgp", {}, 8)
+    rows += (("allreduce", {"collectives": "mpi"}, 4),)
     for kind, settings, added in rows:
         counted = measure(kind, "auto", **CLIPPED, **settings)
         print(f"{kind} with {settings} on one node: {counted:.2f} bytes per parameter")
         assert counted < formula(kind, {}) + added + SLACK_BYTES
+
+
+def averaging_on_the_gpu_adds_what_the_manual_says():
+    for kind, added in ("adpsgd", 4), ("sgp", 8), ("odsgd-colocated", 0):
+        counted = measure(kind, "auto", **CLIPPED)
+        print(f"{kind} on one node: {counted:.2f} bytes per parameter")
+        assert counted < formula(kind, {}) + added + 16 + SLACK_BYTES
 
 
 def dasgd_without_sum_buffers_loses_no_update():
@@ -151,7 +161,7 @@ def pinned_memory_is_what_the_manual_says():
     for kind, expected in (rows | {"adpsgd": 4.5, "dasgd": 4.5}).items():
         check_pinned(expected, kind, transport="staged")
     check_pinned(8, "diloco", offload_outer_state=True)
-    for kind in ("adpsgd", "dasgd"):
+    for kind in ("adpsgd", "dasgd", "sgp"):
         check_pinned(0, kind, transport="ipc")
     through_mpi = {"transport": "staged", "collectives": "mpi"}
     check_pinned(4, "allreduce", **through_mpi)
