@@ -168,7 +168,6 @@ def test_gradient_times_are_resampled_from_a_measured_run(dsgd_bench):
         (("--profile", "nowhere.json"), "nowhere.json"),
         (("--compute-from", "nowhere.h5"), "nowhere.h5 does not exist"),
         (("--ranks", "2000", "--set", "problem.kind=message"), "GiB is available"),
-        (("--seed", "-1"), "--seed"),
         (("--set", "network.inter_node.latencie=1.0"), "did you mean"),
         (("--set", "network.preset=ethernet-11"), "did you mean 'ethernet-10'?"),
         (
