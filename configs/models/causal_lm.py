@@ -45,6 +45,7 @@ def make(model: str = "distilbert/distilgpt2", text: str = "", length: int = 64)
         "validation": torch.utils.data.TensorDataset(sequences[-held_out:]),
         "collate": collate,
         "evaluation_batch": 4,
+        "precision": "float32",  # on a GPU, --precision bfloat16 is much faster
     }
 
 

@@ -68,8 +68,8 @@ def _parse_gradient_time(text: str) -> float:
 
 def _parse_precision(text: str) -> str:
     name = model_size.normalize_precision(text)
-    if name not in model_size.PRECISION_BYTES:
-        choices = ", ".join(model_size.PRECISION_BYTES)
+    if name not in (names := (*model_size.PRECISION_BYTES, "tf32")):
+        choices = ", ".join(names)
         raise ConfigError(f"{text!r:.40} is not a precision: give one of {choices}")
     return name.replace("fp", "float")
 
@@ -134,9 +134,9 @@ OPTIONS = {
     ),
     "--precision": Shorthand(
         _parse_precision,
-        "{bfloat16,fp16,fp32}",
-        "compute the workload's gradients in this format, under autocast "
-        "(default: fp32)",
+        "{bfloat16,fp16,fp32,tf32}",
+        "compute the workload's gradients in this format, with autocast for 16 bits "
+        "(default: the workload's)",
     ),
     "--critical-batch": Shorthand(
         model_size.parse_samples,

@@ -4,18 +4,23 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import structs
+
 from dsgd_bench.analysis.stats.speedup_interval import MIN_SEEDS
 from dsgd_bench.batch.slurm import gpus
 from dsgd_bench.cli.console import format_duration
 from dsgd_bench.cli.job_costs import format_hours
 from dsgd_bench.io.phrases import format_roughly, pluralize
+from dsgd_bench.problems.base import extras_of
+from dsgd_bench.report.tables.numbers import format_range, format_rounded
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.spec.trial import Study, Trial
+from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
+from dsgd_bench.study import problem_cache
 from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts, TimedRun
 from dsgd_bench.study.experiments import is_workload, read_experiment
 from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.sweep.plan import has_one_batch
-from dsgd_bench.sweep.stages import Purpose
+from dsgd_bench.sweep.stages import Batch, Purpose
 
 STAGE_NAMES = {
     Purpose.PILOT: "pilot",
@@ -23,6 +28,9 @@ STAGE_NAMES = {
     Purpose.RACE: "race",
     Purpose.ANSWER: "trials",
 }
+
+TIMED_STEPS = 1000
+"""The steps of plain DDP from which the cost of the user's training is extrapolated."""
 
 
 class Summary(NamedTuple):
@@ -69,6 +77,7 @@ def summarize(
         limit = _describe_total(noisy, unit)
         lines.append(f"at the race's limit, if the seeds differ widely: {limit}")
         duration += f" to {format_duration(_add_seconds(noisy))}"
+    lines += _compare_with_training(forecast.answer, costs, steady, noisy)
     if not known:
         duration = "unknown"
         lines.append(
@@ -91,6 +100,36 @@ def uses_gpus(study: Study, machine: Machine) -> bool:
     """Return whether the trials compute on GPUs, or their jobs request some."""
     has_request = machine.slurm is not None and gpus.count_per_node(machine.slurm) > 0
     return has_request or any(trial.compute.device != "cpu" for trial in study.trials)
+
+
+def _compare_with_training(
+    answer: Sequence[Trial], costs: RunCosts, *sweeps: Sequence[TimedRun]
+) -> list[str]:
+    """Return the cost of the `sweeps` in the user's trainings, if it is known."""
+    plain = [x for x in answer if x.cell.is_plain_ddp and x.cell.job]
+    if not plain:
+        return []
+    trial = min(plain, key=lambda x: (-x.mpi_ranks, x.slowdown.kind != "none"))
+    job = extras_of(problem_cache.outline_problem(trial)).workload_settings
+    if not job.steps:
+        return []
+    samples = job.steps * job.accumulation * (job.batch or trial.rank_batch)
+    samples *= job.ranks or trial.mpi_ranks
+    measure = structs.replace(trial.measure, stop_at_target=False)
+    trial = structs.replace(
+        trial, measure=measure, budget=BudgetSpec(steps=TIMED_STEPS)
+    )
+    (run,) = costs.time_on_mpi([Batch(Purpose.ANSWER, [trial])])
+    # The rank-seconds of a sample hardly depend on the number of ranks.
+    training = samples * run.duration.training / (TIMED_STEPS * trial.step_batch)
+    counts = []
+    for runs in sweeps:
+        seconds = sum(x.trial.mpi_ranks * x.duration.total for x in runs)
+        counts.append(format_rounded(seconds / training, 2))
+    return [
+        f"the sweep costs about {format_range(counts)} of your trainings of "
+        f"{job.steps:,} steps"
+    ]
 
 
 def _add_seconds(runs: Sequence[TimedRun]) -> float:

@@ -12,6 +12,9 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.own_batch import ACCUMULATION, BATCH
 from dsgd_bench.spec.trial import BudgetSpec
 
+LARGEST = "largest"
+"""The ``study.reference_ranks`` that `study.job_fit` replaces by the largest size."""
+
 
 def apply_reference_ranks(values: dict[str, Table], written: Table) -> None:
     """Scale the rate up to ``study.reference_ranks``, and the budget beyond them.
@@ -23,6 +26,8 @@ def apply_reference_ranks(values: dict[str, Table], written: Table) -> None:
     reference_ranks = study.pop("reference_ranks")
     if reference_ranks is None:
         return
+    if reference_ranks == LARGEST:
+        reference_ranks = study["ranks"]
     if "reference_batch" not in written.get("optimizer", {}):
         step_batch = values["problem"]["batch"] * values["compute"]["accumulation"]
         ranks = max(study["ranks"], reference_ranks)

@@ -4,7 +4,7 @@ The study reader looks up the settings of algorithms and problems through this m
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Literal
 
 from msgspec import Struct
 
@@ -85,7 +85,7 @@ PER_TRIAL_KEYS: Keys = {
     "ranks": (RankCount, REQUIRED),
     "nodes": (RankCount | None, None),  # converted to ranks by `config.nodes`
     "ranks_per_worker": (Any, 1),  # validated by `config.groups`
-    "reference_ranks": (RankCount | None, None),  # see `config.batch_scaling`
+    "reference_ranks": (RankCount | Literal["largest"] | None, None),
     "budget": (BudgetSpec, REQUIRED),
 }
 """Keys of [study] that can be swept, and are therefore read per trial."""
@@ -100,7 +100,7 @@ KEY_DESCRIPTIONS = {
     "study.reference_ranks": "Number of ranks for which `optimizer.lr` and the budget "
     "are given. Fewer ranks get a proportionally lower rate, unless "
     "`optimizer.reference_batch` is set. More ranks get proportionally more epochs, "
-    "samples or tokens.",
+    'samples or tokens. `"largest"` stands for the largest size.',
     "study.load_all_sizes": "Whether `[large_messages]` runs at every size, and "
     "probes choose the forms for large messages. By default, that holds if the sizes "
     "have several numbers of nodes, which a simulation must give as `nodes`.",

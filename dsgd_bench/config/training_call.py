@@ -28,7 +28,7 @@ HOOKS_PACKAGE = "torch.distributed.algorithms.ddp_comm_hooks"
 DIFFERENCES_FROM_DDP = (
     "# Remove your DDP wrapper, and with it .module and no_sync().",
     "# For a checkpoint, call optimizer.gather_state_dict() on all ranks.",
-    "# To resume, all ranks call optimizer.load_state_dict() in the block.",
+    "# To resume, all ranks call optimizer.load_state_dict() after start().",
 )
 
 CLIPPING = "# To clip gradients, pass max_grad_norm instead of clip_grad_norm_."
@@ -146,11 +146,11 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
     max_grad_norm: float = 0.0,
     differences: Sequence[str] = (*DIFFERENCES_FROM_DDP, CLIPPING),
 ) -> list[str]:
-    """Return the imports and a ``with`` block, in which ``...`` stands for the loop.
+    """Return the imports and the calls around ``...``, which stands for the loop.
 
     `batch` is one rank's micro-batch, and `facts` are those of a plug-in, whose code is
     not loaded. If a loop cannot run the form, the nearest one that it can run is used,
-    and a comment says so. `differences` are the comments above the block.
+    and a comment says so. `differences` are the comments above the call.
     """
     lines, notes = [], []
     classes = "DistributedOptimizer"
@@ -193,14 +193,15 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         max_grad_norm=f"{max_grad_norm:g}" if max_grad_norm else "",
     )
     lines += differences
-    lines += wrap_call("with DistributedOptimizer", arguments, " as optimizer:")
-    loop = INDENT + format_loop(batch, accumulation, counts_tokens=counts_tokens)
+    lines += wrap_call("optimizer = DistributedOptimizer", arguments, ".start()")
+    loop = format_loop(batch, accumulation, counts_tokens=counts_tokens)
     if facts and facts.servers(settings, 2):
         notes.append("a server reads no data: divide it among optimizer.workers ranks")
-        lines.append(f"{INDENT}if not optimizer.serves:")
+        lines.append("if not optimizer.serves:")
         loop = INDENT + loop
+    lines += [loop, "optimizer.finish()"]
     comments = [line for note in notes for line in format_comment(note)]
-    return [f"from dsgd_bench.pytorch import {classes}", *comments, *lines, loop]
+    return [f"from dsgd_bench.pytorch import {classes}", *comments, *lines]
 
 
 def list_arguments(  # noqa: PLR0913 (the options are keyword-only)

@@ -8,8 +8,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from dsgd_bench.config import loaded_modules, sweep, tuned
-from dsgd_bench.config.cells import protocols
+from dsgd_bench.config import loaded_modules, nodes, sweep, tuned
+from dsgd_bench.config.batch_scaling import LARGEST
+from dsgd_bench.config.cells import protocols, resolve
 from dsgd_bench.config.pinning import pin_references
 from dsgd_bench.config.sweep import Table, as_list
 from dsgd_bench.errors import ConfigError, DsgdError
@@ -26,7 +27,8 @@ ADVISED_OPTIMIZERS = {
 }
 """A workload's optimizer -> the standard benchmark's name for it."""
 
-JOB_KEYS = ("compute", "accumulation"), ("compute", "precision"), ("optimizer", "clip")
+PRECISION_KEY = "compute", "precision"
+JOB_KEYS = ("compute", "accumulation"), PRECISION_KEY, ("optimizer", "clip")
 """The study's table and key for the fields of a workload that have the same names."""
 
 
@@ -90,13 +92,10 @@ def apply(
     tables = tables | {"problem": problems if problems[1:] else problems[0]}
     if needs_optimizer and (kind := _choose_common(jobs, "optimizer", "--optimizer")):
         tables = _with_optimizer(tables, kind, built[0])
-    tables = _with_job(tables, jobs)
-    # The reference of a shipped sweep is not a value that the user wrote.
-    own_head = (overrides if is_shipped else tables).get("study", {})
-    if is_sweep and "reference_ranks" not in own_head:
-        remedy = "--set study.reference_ranks=N"
-        if ranks := _choose_common(jobs, "ranks", remedy):
-            tables = sweep.merge(tables, {"study": {"reference_ranks": ranks}})
+    tables = _with_job(tables, jobs, built)
+    if is_sweep:
+        # The sizes of a shipped sweep are not values that the user wrote.
+        tables = _with_ranks(tables, jobs, overrides if is_shipped else tables)
     return loaded_modules.pin_loaded_modules(tables, built, are_built=True)
 
 
@@ -136,9 +135,14 @@ def _choose_common(jobs: Sequence[WorkloadSettings], field: str, option: str) ->
     return next(iter(values), None)
 
 
-def _with_job(tables: Table, jobs: Sequence[WorkloadSettings]) -> Table:
+def _with_job(
+    tables: Table, jobs: Sequence[WorkloadSettings], trials: Sequence[Trial]
+) -> Table:
     """Add the workloads' accumulation, precision and clipping where none is written."""
-    for name, key in () if SIZE in tables else JOB_KEYS:
+    keys = [PRECISION_KEY] if SIZE in tables else list(JOB_KEYS)
+    if any(trial.problem.dtype == "float64" for trial in trials):
+        keys.remove(PRECISION_KEY)
+    for name, key in keys:
         if _has_key(tables, name, key):
             continue
         value = _choose_common(jobs, key, f"--set {name}.{key}=VALUE")
@@ -148,6 +152,21 @@ def _with_job(tables: Table, jobs: Sequence[WorkloadSettings]) -> Table:
         if key == "accumulation" and "forms" in tables:
             tables = _with_defaults(tables, "forms", {"multiplies": True})
     return tables
+
+
+def _with_ranks(tables: Table, jobs: Sequence[WorkloadSettings], own: Table) -> Table:
+    """Add a sweep's size and reference size, unless the user's `own` tables do."""
+    changes: Table = {}
+    if "reference_ranks" not in own.get("study", {}):
+        if ranks := _choose_common(jobs, "ranks", "--set study.reference_ranks=N"):
+            changes["reference_ranks"] = ranks
+        elif resolve.has_written_lr(tables):
+            changes["reference_ranks"] = LARGEST
+    sizes = {job.ranks for job in jobs if job.ranks > 1}
+    if sizes and not nodes.are_sizes_in(own) and "ranks" in tables["study"]:
+        changes["ranks"] = max(sizes)
+    merged: Table = sweep.merge(tables, {"study": changes})
+    return merged
 
 
 def _with_defaults(tables: Table, name: str, defaults: Table) -> Table:

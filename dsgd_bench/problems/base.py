@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from dsgd_bench.arrays import Array
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.cell import Messages
 
 DTYPES = ("float32", "float64")
 """Names of the supported model dtypes."""
@@ -67,7 +68,8 @@ class WorkloadSettings:
     """The user's job, as a `Workload` describes it; 0 and "" stand for unknown values.
 
     With an optimizer instance, `optimizer` is ``workload``, `lr` is the highest peak
-    rate of its groups, and `recipe` is its `OptimizerRecipe`.
+    rate of its groups, and `recipe` is its `OptimizerRecipe`. 16-bit weights imply the
+    `precision` bfloat16. `messages` is the type of its DDP's dense gradients.
     """
 
     optimizer: str = ""
@@ -79,6 +81,7 @@ class WorkloadSettings:
     steps: int = 0
     ranks: int = 0
     recipe: Any = None
+    messages: Messages = "float32"
 
 
 ACCURACY = MetricInfo("accuracy", higher_is_better=True)

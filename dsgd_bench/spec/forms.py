@@ -32,8 +32,8 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether the problem's own messages count as large, as those of
         ``compute.parameters`` do. The algorithms then overlap and send 16 bits.
     grow_budget : bool
-        Whether an algorithm that accumulates k gradients gets √k times the epochs,
-        samples or tokens. A searched budget does not grow.
+        Whether an algorithm that accumulates k times the gradients gets √k times the
+        epochs, samples or tokens. A searched budget does not grow.
     probe : bool
         Whether probes of a few steps choose each row's accumulation and number format
         with large messages, so that the other forms are not trained. `contenders` and

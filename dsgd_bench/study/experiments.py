@@ -2,7 +2,6 @@
 
 import inspect
 import math
-from collections.abc import Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -10,6 +9,7 @@ from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE, OVERLAPPED_BASELINE
 from dsgd_bench.config import networks, problem_rule, sweep, tuned
+from dsgd_bench.config.batch_scaling import LARGEST
 from dsgd_bench.config.cells import forms, problem_parts, protocols, resolve
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER
 from dsgd_bench.config.identity import trial_id
@@ -21,7 +21,6 @@ from dsgd_bench.spec import communication, own_batch
 from dsgd_bench.spec.cell import CellSpec
 from dsgd_bench.spec.trial import (
     WORKLOAD_OPTIMIZER,
-    AlgorithmSpec,
     BudgetSpec,
     ComputeSpec,
     MeasureSpec,
@@ -30,7 +29,7 @@ from dsgd_bench.spec.trial import (
     Study,
     Trial,
 )
-from dsgd_bench.study import plan, problem_cache, requested_gpus
+from dsgd_bench.study import plain_ddp, plan, problem_cache, requested_gpus
 from dsgd_bench.sweep import powersgd_hook
 from dsgd_bench.sweep.experiment import (
     ROW_KEYS,
@@ -108,24 +107,25 @@ def read_experiment(
         references=tuple(references),
         target_steps=target_steps,
         keeps_schedule=_writes_schedule(study),
-        keeps_momentum=_writes_momentum(study),
+        keeps_momentum=_keeps_momentum(study),
         always=frozenset(options.always if options else ()),
         confirms=confirms and not references,
         max_repeats=0 if is_raced else max_repeats,
         row_keys=row_keys,
     )
-    return _with_ddp(experiment) if is_raced else experiment
+    return _with_ddp(experiment, study) if is_raced else experiment
 
 
-def _with_ddp(experiment: Experiment) -> Experiment:
+def _with_ddp(experiment: Experiment, study: Study) -> Experiment:
     """Add plain DDP to each race, and its PowerSGD hook to those of a workload."""
     raced, hooks = [], []
     for members in group_by(experiment.candidates, experiment.identify_condition):
         is_largest = members[0].mpi_ranks == experiment.largest_size
         has_race = is_largest or experiment.races_all_sizes
-        raced += _with_plain_ddp(members) if has_race else members
+        trials = plain_ddp.add(members, study.tables) if has_race else members
+        raced += trials
         if experiment.races_all_sizes:
-            hooks += powersgd_hook.list_hooks(members, problem_cache.outline_problem)
+            hooks += powersgd_hook.list_hooks(trials, problem_cache.outline_problem)
     return replace(experiment, candidates=tuple(raced), hooks=tuple(hooks))
 
 
@@ -152,7 +152,10 @@ def _writes_schedule(study: Study) -> bool:
     return any(table.get("schedule") not in unwritten for table in tables)
 
 
-def _writes_momentum(study: Study) -> bool:
+def _keeps_momentum(study: Study) -> bool:
+    """Return whether SGD's momentum is the user's: written, or a workload's."""
+    if any(trial.problem.settings.get("workload") for trial in study.trials):
+        return True
     tables = sweep.alternatives(study.tables.get("optimizer", {}))
     return any({"momentum", "nesterov"} & table.keys() for table in tables)
 
@@ -200,9 +203,13 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     Its steps depend on nothing else, so one rank accumulates all batches unless further
     ranks would compute them sooner.
     """
-    size = int(np.max(study.tables["study"]["reference_ranks"]))
-    is_formed = own_batch.ACCUMULATION in example.algorithm.settings
-    batches = size * (1 if is_formed else example.compute.accumulation)
+    size = study.tables["study"]["reference_ranks"]
+    if size == LARGEST:
+        size = [trial.mpi_ranks for trial in study.trials]
+    size = int(np.max(size))
+    batches = size * example.compute.accumulation
+    if own_batch.ACCUMULATION in example.algorithm.settings:
+        batches = size * forms.find_job_accumulation(study.tables)
     ranks, own = 1, example.compute
     if own.mode == "measured" and not example.network:
         most = study.pilot_ranks or max(trial.mpi_ranks for trial in study.trials)
@@ -231,7 +238,7 @@ def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     trial = Trial(
         ranks=ranks,
         seed=example.seed - example.repeat,
-        algorithm=_build_algorithm(kind, settings),
+        algorithm=plain_ddp.build_algorithm(kind, settings),
         optimizer=_choose_first_optimizer(example, study),
         problem=problem,
         compute=compute,
@@ -273,7 +280,7 @@ def _choose_first_optimizer(example: Trial, study: Study) -> OptimizerSpec:
         job = extras_of(problem_cache.outline_problem(example)).workload_settings
         lr = job.lr or lr
     optimizer = structs.replace(optimizer, lr=lr, reference_batch=0)
-    if optimizer.kind == "sgd" and not _writes_momentum(study):
+    if optimizer.kind == "sgd" and not _keeps_momentum(study):
         return structs.replace(optimizer, momentum=SGD_MOMENTUM, nesterov=True)
     return optimizer
 
@@ -309,40 +316,3 @@ def _guess_loss(trial: Trial) -> float:
     _, counts = np.unique(problem.labels, return_counts=True)
     shares = counts / counts.sum()
     return float(-shares @ np.log(shares))
-
-
-def _build_algorithm(kind: str, changes: dict[str, object]) -> AlgorithmSpec:
-    algorithm = ALGORITHMS[kind]
-    settings = {key: default for key, (_, default) in algorithm.settings.items()}
-    return AlgorithmSpec(kind, settings | changes, algorithm.rule)
-
-
-def _with_plain_ddp(condition: Sequence[Trial]) -> list[Trial]:
-    """Add overlapped all-reduce in float32 at the user's batch, if there are rivals."""
-    baselines, has_rival = [], False
-    for trial in condition:
-        facts = ALGORITHMS[trial.algorithm.kind]
-        has_rival |= not (facts.is_all_reduce or facts.control)
-        is_flat = not trial.cell.is_per_node
-        if is_flat and trial.algorithm.kind in (BASELINE, OVERLAPPED_BASELINE):
-            baselines.append(trial)
-    if not (baselines and has_rival):
-        return list(condition)
-    first = min(
-        baselines,
-        key=lambda x: (
-            x.compute.accumulation,
-            x.algorithm.kind != OVERLAPPED_BASELINE,
-            x.optimizer.lr,
-            trial_id(x),
-        ),
-    )
-    algorithm = forms.without_sixteen_bits(first.algorithm)
-    if algorithm.kind == BASELINE:
-        own = {
-            k: x for k, x in algorithm.settings.items() if k in own_batch.REPLACED_KEYS
-        }
-        algorithm = _build_algorithm(OVERLAPPED_BASELINE, own)
-    cell = structs.replace(first.cell, is_plain_ddp=True)
-    plain = structs.replace(first, algorithm=algorithm, cell=cell)
-    return [plain, *(x for x in condition if trial_id(x) != trial_id(plain))]

@@ -24,6 +24,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import (
     allocation,
+    job_fit,
     message_fit,
     optimizer_fit,
     problem_cache,
@@ -91,6 +92,7 @@ def prepare_study(
     machine, is_measured = site.machine, site.nodes_of != "network"
     # Before any size is skipped, so that a larger job resumes the same trials.
     study = _fit_critical_batch(study, site)
+    study = job_fit.with_reference_ranks(study) if study.has_named_sizes else study
     if fits_job:
         study = _skip_oversized(study, site)
     if site.nodes_of == "job":
@@ -106,8 +108,10 @@ def prepare_study(
         if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
             study = allocation.fit_groups(study, machine)
         study = requested_gpus.use_job_gpus(study, machine)
+        job_fit.check_precision(study)
     if fits_hardware:
         study = _keep_contenders_size(study)
+    study = job_fit.with_reference_ranks(study)
     if _varies_nodes(study, site):
         study = scaling.load_all_sizes(study)
     study = _fit_to_problem(study, site)

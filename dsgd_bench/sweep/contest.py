@@ -19,7 +19,14 @@ from dsgd_bench.sweep import pilot
 from dsgd_bench.sweep.experiment import identify_optimizer
 from dsgd_bench.sweep.forms import Form, group_by, list_best_of_families, sort_by_time
 from dsgd_bench.sweep.priors import ADDED_RATE_FACTOR
-from dsgd_bench.sweep.race import PLAIN_SEEDS, Arm, Race, Side, move_rate
+from dsgd_bench.sweep.race import (
+    PLAIN_SEARCH_SEEDS,
+    PLAIN_SEEDS,
+    Arm,
+    Race,
+    Side,
+    move_rate,
+)
 from dsgd_bench.sweep.selection import explain_omission
 from dsgd_bench.sweep.stages import Omitted, Run, Stage
 
@@ -67,6 +74,7 @@ def race_condition(
         )
         side = Side([plain], Arm(plain, level if is_same else 0), is_fixed=is_same)
         for count in range(1, PLAIN_SEEDS + 1):
+            side.is_fixed |= count > PLAIN_SEARCH_SEEDS
             yield from race.add_round([side], count)
         shown += [side.leader] if side.leader else []
 
@@ -112,10 +120,11 @@ def _choose_plain_ddp(forms: Sequence[Form]) -> Form | None:
     if overlapped is None:
         return None
     training = overlapped.family, overlapped.accumulation
+    width = communication.sixteen_bit_dtype(overlapped.trial.algorithm.settings)
     for form in forms:
         algorithm = form.trial.algorithm
         is_plain = algorithm.kind == BASELINE and not form.trial.cell.is_per_node
-        is_plain &= not communication.sixteen_bit_dtype(algorithm.settings)
+        is_plain &= communication.sixteen_bit_dtype(algorithm.settings) == width
         is_alike = (form.family, form.accumulation) == training
         if is_plain and is_alike and form.pace < overlapped.pace:
             for each in form, overlapped:
@@ -177,8 +186,9 @@ def _list_trials(
     trials = []
     for arm in arms:
         role: Role = "leader" if arm in leaders else "challenger"
+        rates = race.list_close_rates(arm)
         for attempt in race.attempts[arm]:
-            cell = structs.replace(attempt.trial.cell, role=role)
+            cell = structs.replace(attempt.trial.cell, role=role, close_rates=rates)
             trials.append(structs.replace(attempt.trial, cell=cell))
     return trials
 

@@ -59,7 +59,7 @@ class Experiment:
     target_steps : int
         The steps of a reference to the target; 0 for the default.
     keeps_schedule, keeps_momentum : bool
-        Whether the study has written these.
+        Whether the user has chosen these.
     always : frozenset of str
         The algorithms that are never omitted.
     confirms : bool

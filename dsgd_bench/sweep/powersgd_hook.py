@@ -75,6 +75,7 @@ def _with_hook(trial: Trial) -> Trial:
         row=POWERSGD,
         addition=trial.cell.addition or "form",
         is_wide=False,
+        is_plain_ddp=False,
         is_ddp_hook=True,
     )
     spec = AlgorithmSpec(POWERSGD, settings, algorithm.rule)

@@ -68,8 +68,9 @@ MAX_TRAININGS = 100
 """After `MIN_SEEDS`, a race also ends once a further round would exceed the samples of
 this many trainings."""
 
-PLAIN_SEEDS = 2
-"""The seeds of plain DDP, and of all-reduce if every rival has crashed."""
+PLAIN_SEEDS, PLAIN_SEARCH_SEEDS = MIN_SEEDS, 2
+"""The seeds of plain DDP, and of all-reduce if every rival has crashed; and those of
+them on which plain DDP searches its rate."""
 
 
 class Arm(NamedTuple):
@@ -303,6 +304,17 @@ class Race:
         if arm.form.is_hook and leader.form.is_hook:
             halvings = math.log2(leader.form.accumulation / arm.form.accumulation)
         return statistics.fmean(lags) + HOOK_STEP_COST * halvings
+
+    def list_close_rates(self, arm: Arm) -> tuple[float, ...]:
+        """Return the factors on an arm's rate that cost at most `MIN_GAIN`."""
+        factors = []
+        for other, attempts in self.attempts.items():
+            is_rate = other.form is arm.form and other.level != arm.level
+            has_times = attempts and not any(x.is_miss for x in attempts)
+            if is_rate and has_times and self.measure_lag(other, arm) <= MIN_GAIN:
+                lr = self.attempts[arm][0].trial.optimizer.lr
+                factors.append(attempts[0].trial.optimizer.lr / lr)
+        return tuple(sorted(factors))
 
     def _is_open(self, arm: Arm, leader: Arm) -> bool:
         """Return whether a challenger lacks a leader's seed, and could gain."""

@@ -105,10 +105,13 @@ def read_advice(script: Task) -> tuple[list[Side], list[Task]]:
     race_steps = result.plain.plain.group.median(lambda run: run.target.steps)
     if not race_steps or LENGTH_RATIO * race_steps > STEPS:
         sys.exit(f"the script is too short for a race of {race_steps} steps")
+    all_reduce_speedup = result.plain.speedup
+    if result.plain.best is result.rival:
+        all_reduce_speedup /= result.speedup
     sides, tasks = [], []
     for (config, code), speedup in zip(printed, (1.0, result.speedup), strict=True):
         task = apply_changes(script, config.name, code)
-        over_plain = result.plain.all_reduce_speedup * speedup
+        over_plain = all_reduce_speedup * speedup
         sides.append(Side(task.name, over_plain, speedup, task.steps))
         tasks.append(task)
     return sides, tasks

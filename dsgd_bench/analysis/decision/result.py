@@ -61,17 +61,33 @@ class RowTime(NamedTuple):
 class PlainGain:
     """The speedup of a race's `best` row over plain DDP.
 
-    The best all-reduce has the `all_reduce_speedup` on plain DDP's few `seeds`. A
-    rival's `speedup` is that times the race's, so that the two cannot contradict each
-    other. It `is_bound` if one of these runs missed the target.
+    Attributes
+    ----------
+    plain_seconds, best_seconds : float
+        The geometric means of their times on the `seeds` that both have.
+    interval : (float, float) or None
+        The 95 % confidence interval of the speedup, if the seeds give one.
+    misses : (int, int)
+        Number of these runs of `best` and of `plain` that missed the target.
     """
 
     plain: ConfigSummary
     best: ConfigSummary
-    speedup: float
-    all_reduce_speedup: float
+    plain_seconds: float
+    best_seconds: float
     seeds: int
-    is_bound: bool
+    interval: tuple[float, float] | None
+    misses: tuple[int, int]
+
+    @property
+    def speedup(self) -> float:
+        """The ratio of the two times."""
+        return self.plain_seconds / self.best_seconds
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether a run missed the target, so that `speedup` is only a bound."""
+        return any(self.misses)
 
     def record(self) -> dict[str, object]:
         """Return the speedup as JSON values."""
@@ -80,6 +96,7 @@ class PlainGain:
             "best_choice": self.best.algorithm,
             "is_best": self.best is self.plain,
             "speedup": self.speedup,
+            "interval": self.interval,
             "seeds": self.seeds,
             "is_bound": self.is_bound,
         }
@@ -117,6 +134,8 @@ class Result:
     handicap : str
         The fault of the set-up that slowed the losing side, as a clause. It leaves the
         result undecided, whatever the interval.
+    substitute : ConfigSummary or None
+        The best row that a training loop can run, if it cannot run the `preferred` one.
     """
 
     outcome: Outcome = Outcome.NO_WINNER
@@ -136,6 +155,7 @@ class Result:
     untold: "Result | None" = None
     plain: PlainGain | None = None
     handicap: str = ""
+    substitute: ConfigSummary | None = None
 
     @property
     def winner(self) -> ConfigSummary | None:
@@ -151,12 +171,12 @@ class Result:
 
     @property
     def advised(self) -> ConfigSummary | None:
-        """The row to use: the `preferred` one, unless it is not worth a change."""
+        """The row to use: the `preferred` one, if it is possible and worth a change."""
         if self.plain and self.keeps_plain_ddp:
             return self.plain.plain
         if self.handicap and self.rival_leads:
             return self.baseline
-        return self.preferred
+        return self.substitute or self.preferred
 
     @property
     def advises_all_reduce(self) -> bool:

@@ -57,7 +57,9 @@ class WinnerCell:
         """The advised algorithm's speedup over all-reduce; None if unknown."""
         if self.is_reference:
             return 1.0
-        return self.result.speedup if self.result and self.result.rival_leads else None
+        result = self.result
+        is_rival = result and result.rival_leads and not result.substitute
+        return result.speedup if result and is_rival else None
 
 
 @dataclass(frozen=True)

@@ -112,6 +112,16 @@ def _list_non_passive_verdicts(progress: Mapping[str, Any]) -> set[str]:
     return verdicts
 
 
+def select_with_dense_messages(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
+    """Return the runs of all-reduce whose user's DDP sends sparse gradients."""
+    affected = []
+    for run in runs:
+        job = run.trial.cell.job
+        if job and job.messages == "sparse" and run.trial.is_all_reduce:
+            affected.append(run)
+    return affected
+
+
 HANDICAPS: dict[str, Callable[[Sequence[RunMetrics]], list[RunMetrics]]] = {
     "without NCCL": select_without_nccl,
     "with NCCL on TCP sockets": select_on_sockets,
@@ -120,10 +130,11 @@ HANDICAPS: dict[str, Callable[[Sequence[RunMetrics]], list[RunMetrics]]] = {
     "without CUDA IPC": lambda runs: list(filter(find_ipc_failure, runs)),
     "without the compiled kernels": select_on_numpy,
     "without asynchronous RMA progress": select_without_progress,
+    "with dense messages": select_with_dense_messages,
 }
 """The function that selects the affected runs, by the words that follow "ran".
 
-Each handicap also has a warning, which gives its remedy.
+Each handicap that has a remedy also has a warning, which gives it.
 """
 
 

@@ -77,12 +77,9 @@ def list_overrides(request: Request, tables: Table) -> list[str]:
     _check_model_size(given)
     if "--precision" in given:
         _check_precision(request, tables)
-        has_own = "precision" in tables.get("compute", ())
-        if given["--precision"] == ["float32"] and not has_own:
-            changes = _without(changes, "--precision")  # it would change the ids
     if SIZE in tables:
         return _list_for_benchmark(changes, given)
-    return _list_for_training(structs.replace(request, changes=changes), tables)
+    return _list_for_training(request, tables)
 
 
 def _list_for_benchmark(changes: Sequence[str | Option], given: Given) -> list[str]:

@@ -70,6 +70,13 @@ def apply_size(tables: Table) -> tuple[Table, BenchmarkSpec | None]:
     if requested.marks_gradients and budgets.given_limits(tables):
         # Even the size's own value is a change, because such trials are not lengthened.
         defined["study"] = defined["study"] | {"budget": {}}
+    compute = merged["compute"]
+    if (
+        _is_given(tables, "problem", "workload")
+        and compute.get("precision") == "float32"
+    ):
+        # The trials keep the ids that they have without the key.
+        merged["compute"] = {k: v for k, v in compute.items() if k != "precision"}
     modified = _list_changes(defined, merged)
     return merged, structs.replace(_read_spec(merged.pop(BENCHMARK)), modified=modified)
 

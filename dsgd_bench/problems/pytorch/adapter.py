@@ -76,6 +76,7 @@ from dsgd_bench.problems.pytorch.precision import (
     autocast_dtype,
     describe_conversion,
     find_autocast_weights,
+    find_frozen_weights,
     move_module,
 )
 from dsgd_bench.problems.pytorch.scoring import Score
@@ -171,18 +172,32 @@ class TorchProblem(ProblemExtras):
         self._autotuning = Autotuning()
         self._position: tuple[int, int] | None = None
         self._loaded: tuple[int, bytes, Batch] | None = None
-        self._build(module, data, shape, arguments or {})
+        self._keeps_frozen_types = dtype == np.float32
+        build = partial(self._build, module, data, shape, arguments or {})
+        build()
         if not self.can_run:
             return
+        try:
+            self._probe_until_intact(build)
+        except ConfigError:
+            if not (self._keeps_frozen_types and find_frozen_weights(self._module)):
+                raise
+            # A frozen 16-bit layer may reject the float32 output of a converted one.
+            self._keeps_frozen_types = False
+            build()
+            self._probe_until_intact(build)
+        if usage.is_marked:
+            self._hide_markers(torch.from_numpy(self._initial_model))
+
+    def _probe_until_intact(self, build: Callable[[], None]) -> None:
+        """Probe the module; if small batches spoil it, `build` and probe another."""
         with uncompiled():  # PyTorch compiles a function for only eight shapes
             is_intact = self._probe()
         if not is_intact:
-            self._usage = replace(usage, probes_small_batches=False)
-            self._build(module, data, shape, arguments or {})
+            self._usage = replace(self._usage, probes_small_batches=False)
+            build()
             with uncompiled():
                 self._probe()
-        if usage.is_marked:
-            self._hide_markers(torch.from_numpy(self._initial_model))
 
     def _build(
         self,
@@ -224,10 +239,11 @@ class TorchProblem(ProblemExtras):
     def _place_module(self) -> None:
         """Move the module to its device; a frozen base grows only where it must."""
         module, placement = self._module, self._placement
-        unconverted = set()
         if not self.can_run:
             unconverted = {p for p in module.parameters() if not p.requires_grad}
-        elif not self._usage.trains:
+        elif self._keeps_frozen_types:
+            unconverted = find_frozen_weights(module)
+        else:
             unconverted = find_autocast_weights(module, placement.autocast_dtype)
         if caveat := describe_conversion(module, placement.dtype, unconverted):
             self.caveats.append(caveat)

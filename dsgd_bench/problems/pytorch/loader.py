@@ -41,7 +41,7 @@ def build_module(
     ------
     ConfigError
         If the function or class does not exist, raises an exception, or does not
-        return a module with real-valued parameters of one dtype on one device.
+        return a module with real-valued parameters on one device.
     """
     build = find_factory(name)
     available = {"shape": shape, "classes": classes}
@@ -138,13 +138,12 @@ def check_module(module: Any, name: str, setting: str = "module") -> None:
                 "the model vector is real-valued: store the real and imaginary parts "
                 "as two parameters"
             )
-    for attribute in ("dtype", "device"):
-        distinct = sorted({str(getattr(p, attribute)) for p in trained.values()})
-        if len(distinct) > 1:
-            raise ConfigError(
-                f"{subject} has parameters of more than one "
-                f"{attribute}: {', '.join(distinct)}; use the same {attribute} for all"
-            )
+    devices = sorted({str(p.device) for p in trained.values()})
+    if len(devices) > 1:
+        raise ConfigError(
+            f"{subject} has parameters of more than one device: {', '.join(devices)}; "
+            "use the same device for all"
+        )
 
 
 def claim_parameters(module: torch.nn.Module, subject: str) -> None:

@@ -3,13 +3,43 @@
 ``bfloat16`` and ``float16`` run a forward pass under autocast. ``mixed`` adds the other
 settings with which throughputs are published: the channels-last layout, and cuDNN's
 autotuning among all its kernels, including those that are not deterministic. Trainable
-parameters and gradients stay in float32.
+parameters and gradients stay in float32, and frozen 16-bit weights keep their type.
 """
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
 import torch
+
+from dsgd_bench.spec.cell import Messages
+
+SIXTEEN_BIT_TYPES = torch.bfloat16, torch.float16
+
+BYTES_TOLERANCE = 0.1
+"""The share by which the messages of plain DDP may differ from those of the user's."""
+
+
+def infer_precision(module: torch.nn.Module) -> str:
+    """Return "bfloat16" if any weight has 16 bits, and otherwise ``""``."""
+    is_narrow = any(p.dtype in SIXTEEN_BIT_TYPES for p in module.parameters())
+    return "bfloat16" if is_narrow else ""
+
+
+def classify_messages(module: torch.nn.Module) -> Messages:
+    """Return what DDP sends, which is each gradient in the type of its parameter."""
+    trained = [p for p in module.parameters() if p.requires_grad]
+    count = sum(p.numel() for p in trained)
+    narrow = sum(p.numel() for p in trained if p.dtype in SIXTEEN_BIT_TYPES)
+    sent = 2 * narrow + 4 * (count - narrow)
+    if 4 * count <= (1 + BYTES_TOLERANCE) * sent:
+        return "float32"
+    return "16-bit" if 2 * count >= (1 - BYTES_TOLERANCE) * sent else "mixed"
+
+
+def find_frozen_weights(module: torch.nn.Module) -> set[torch.nn.Parameter]:
+    """Return the frozen weights that have 16 bits."""
+    frozen = (p for p in module.parameters() if not p.requires_grad)
+    return {p for p in frozen if p.dtype in SIXTEEN_BIT_TYPES}
 
 
 def autocast_dtype(precision: str) -> torch.dtype | None:
@@ -24,7 +54,7 @@ def autocast_dtype(precision: str) -> torch.dtype | None:
 def find_autocast_weights(
     module: torch.nn.Module, dtype: torch.dtype | None
 ) -> set[torch.nn.Parameter]:
-    """Return the frozen weights that already have autocast's type, `dtype`."""
+    """Return the frozen weights of linear layers that have autocast's `dtype`."""
     linear: set[torch.nn.Parameter] = set()
     others: set[torch.nn.Parameter] = set()
     for layer in module.modules():
@@ -40,18 +70,24 @@ def describe_conversion(
 ) -> str:
     """Return a warning if `move_module` widens any 16-bit weights, or else ``""``.
 
-    `report.answer.training_code` recognizes it in traces by "weights were converted".
+    `report.answer.training_code` recognizes the two remedies in traces.
     """
-    types = {p.dtype for p in module.parameters() if p not in unconverted}
-    narrow = " and ".join(sorted(map(str, types & {torch.bfloat16, torch.float16})))
-    if not narrow:
+    widened = [p for p in module.parameters() if p not in unconverted]
+    widened = [p for p in widened if p.dtype in SIXTEEN_BIT_TYPES]
+    if not widened:
         return ""
-    return (
-        f"The model's {narrow} weights were converted to {dtype}, in which they are"
-        " stored and, if trainable, exchanged. To compute in 16 bits, set"
-        " compute.precision (--precision). To train like this in your own script, call"
-        " model.float()."
-    ).replace("torch.", "")
+    types = " and ".join(sorted({str(p.dtype) for p in widened}))
+    text = f"The model's {types} weights were converted to {dtype}"
+    if any(not p.requires_grad for p in widened):
+        text += ", including frozen ones, which it could not use otherwise"
+    elif find_frozen_weights(module):
+        text += ", except the frozen ones"
+    if any(p.requires_grad for p in widened):
+        remedy = "call model.float()"
+        if find_frozen_weights(module):
+            remedy = "convert its trainable parameters"
+        text += f". For DistributedOptimizer, {remedy}"
+    return f"{text}.".replace("torch.", "")
 
 
 def move_module(

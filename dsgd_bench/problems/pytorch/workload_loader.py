@@ -19,6 +19,7 @@ from dsgd_bench.problems.pytorch.data_loaders import unpack_loaders
 from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
 from dsgd_bench.problems.pytorch.meta_tensors import reject_meta_tensors
 from dsgd_bench.problems.pytorch.optimizer_recipe import OptimizerRecipe, read_recipe
+from dsgd_bench.problems.pytorch.precision import classify_messages, infer_precision
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.spec.schema import did_you_mean
@@ -85,12 +86,13 @@ def read_settings(workload: Workload) -> WorkloadSettings:
         optimizer=WORKLOAD_OPTIMIZER if recipe else optimizer or "",
         batch=workload.batch or 0,
         accumulation=workload.accumulation,
-        precision=workload.precision or "",
+        precision=workload.precision or infer_precision(workload.model),
         clip=float(workload.clip or 0),
         lr=recipe.lr if recipe else 0.0,
         steps=workload.steps or 0,
         ranks=workload.ranks or 0,
         recipe=recipe,
+        messages=classify_messages(workload.model),
     )
 
 

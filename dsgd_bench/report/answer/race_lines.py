@@ -4,15 +4,21 @@ from collections.abc import Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import PlainGain, Result
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
-from dsgd_bench.io.phrases import join_names, pluralize
+from dsgd_bench.io.phrases import format_roughly, join_names, pluralize
 from dsgd_bench.report.answer import names
 from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.answer.ratios import format_ratio
-from dsgd_bench.report.tables.numbers import format_range
+from dsgd_bench.report.tables.numbers import format_duration, format_range
 from dsgd_bench.spec.cell import MISS_FACTOR
 
 PLAIN_DDP = "plain DDP"
+
+OBSTACLES = {
+    "mixed": "its gradients have several types",
+    "sparse": "it sends sparse gradients",
+}
+"""`JobSpec.messages` -> the reason why no trial is the user's DDP."""
 
 
 def describe_best_choice(columns: Sequence[Column]) -> list[str]:
@@ -36,10 +42,14 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
         choices = {_name_choice(gain.best) for gain in gains}
         name = f", {choices.pop()}," if len(choices) == 1 else ""
         ratio = format_range([f"{gain.speedup:.1f}" for gain in gains])
-        hedge = _hedge(gains[0]) if len(gains) == 1 else ""
+        hedge, interval = "", ""
+        if len(gains) == 1:
+            hedge = name_bound(*gains[0].misses)
+            if gains[0].interval:
+                interval = " ({:.1f} to {:.1f})".format(*gains[0].interval)
         sentences.append(
             f"The best choice{name} is {hedge or 'about'} {ratio} times as fast as"
-            f" {PLAIN_DDP}{names.name_conditions(gaining, columns)}."
+            f" {PLAIN_DDP}{names.name_conditions(gaining, columns)}{interval}."
         )
     if best:
         place = names.name_conditions(best, columns)
@@ -47,7 +57,15 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
     if level:
         place = names.name_conditions(level, columns)
         sentences.append(f"No choice is clearly faster than {PLAIN_DDP}{place}.")
-    return sentences
+    return sentences + _describe_obstacles(columns)
+
+
+def _describe_obstacles(columns: Sequence[Column]) -> list[str]:
+    jobs = filter(None, (column.trial.cell.job for column in columns))
+    obstacles = {OBSTACLES[job.messages] for job in jobs if not job.is_reproduced}
+    return [
+        f"The gain over your DDP is unknown, because {x}." for x in sorted(obstacles)
+    ]
 
 
 def _name_choice(config: ConfigSummary) -> str:
@@ -62,24 +80,35 @@ def name_bound(faster_misses: int, slower_misses: int) -> str:
     return "at least" if slower_misses else "at most"
 
 
-def _hedge(gain: PlainGain) -> str:
-    return name_bound(gain.best.group.misses, gain.plain.group.misses)
-
-
 def describe_plain_gain(result: Result) -> str:
-    """Return the best all-reduce's speedup over plain DDP, with its seeds."""
+    """Return the two times of the gain over plain DDP, and those of the user's job."""
     gain = result.plain
-    if gain is None or gain.best is gain.plain or gain.plain is result.baseline:
+    if gain is None or gain.best is gain.plain:
         return ""
-    all_reduce = result.baseline or gain.best
-    ratio = format_ratio(gain.all_reduce_speedup)
-    misses = all_reduce.group.misses, gain.plain.group.misses
-    if any(misses):
-        ratio = f"{name_bound(*misses) or 'about'} {ratio}"
-    return (
-        f"On {pluralize(gain.seeds, 'seed')}, {_name_choice(all_reduce)} was {ratio}"
-        f" times as fast as {PLAIN_DDP}."
+    best, plain = (
+        format_duration(seconds, like=gain.best_seconds)
+        for seconds in (gain.best_seconds, gain.plain_seconds)
     )
+    text = (
+        f"On {pluralize(gain.seeds, 'seed')}, {_name_choice(gain.best)} took {best},"
+        f" and {PLAIN_DDP} {plain}."
+    )
+    if gain.is_bound and not result.is_bound:
+        text += f" A miss counts as {MISS_FACTOR} times its budget."
+    job, step_seconds = gain.plain.trial.cell.job, gain.plain.group.median(_time_step)
+    if not (job and job.steps and step_seconds) or result.keeps_plain_ddp:
+        return text
+    before = job.steps * step_seconds
+    return (
+        f"{text} Your training of {job.steps:,} steps would take about"
+        f" {format_roughly(before / gain.speedup)} instead of {format_roughly(before)}."
+    )
+
+
+def _time_step(run: RunMetrics) -> float | None:
+    """Return the seconds of one optimizer step of an all-reduce."""
+    training, throughput = run.trial.training, run.times.samples_per_second
+    return training.global_batch / throughput if training and throughput else None
 
 
 def describe_misses(result: Result) -> str:

@@ -8,6 +8,7 @@ from math import ceil, inf
 from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.loop_support import explain_refusal
 from dsgd_bench.analysis.decision.result import Basis, Outcome, Remedy, Result
 from dsgd_bench.analysis.decision.runners_up import is_told
 from dsgd_bench.analysis.decision.verdict import Verdict
@@ -213,6 +214,9 @@ def list_remarks(verdict: Verdict) -> list[str]:
     remarks = []
     if result.handicap:
         remarks.append(f"The comparison is unfair, because {result.handicap}.")
+    if result.substitute and result.preferred:
+        name, reason = result.preferred.name, explain_refusal(result.preferred.trial)
+        remarks.append(f"A training loop cannot run {name}, because {reason}.")
     if result.leader and result.advised is not result.leader:
         remarks.append(f"Use {_name_advised(result)}.")
     if result.basis is Basis.RACE:

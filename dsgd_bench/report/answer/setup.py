@@ -139,6 +139,7 @@ def describe_model(columns: Sequence[Column]) -> str:
         subject = f"Each of {len(problems)} problems"
     sentences = [
         f"{subject} {_describe_gradients(plain or rows)}.",
+        _describe_precision(rows),
         _describe_padding(rows, is_partial=bool(plain)),
         _describe_tuning(rows),
     ]
@@ -170,6 +171,18 @@ def _name_data(settings: Mapping[str, Any]) -> str:
         return PurePath(str(file)).name
     data = PurePath(str(settings.get("problem.data") or "")).name
     return "generated data" if data == "generated" else data
+
+
+def _describe_precision(rows: Sequence[ConfigSummary]) -> str:
+    """Return the precision in which a workload computes its gradients."""
+    names = set()
+    for trial in (row.trial for row in rows if row.trial.is_workload):
+        precision = trial.factors.get("compute.precision", "float32")
+        is_on_cpu = trial.factors.get("compute.device", "cpu") == "cpu"
+        if precision == "float32" or (precision == "tf32" and is_on_cpu):
+            precision = trial.factors.get("problem.dtype", "float32")
+        names.add(precision)
+    return f"The precision is {join_names(sorted(names), 'or')}." if names else ""
 
 
 def _describe_tuning(rows: Sequence[ConfigSummary]) -> str:

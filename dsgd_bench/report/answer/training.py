@@ -4,9 +4,10 @@ from collections.abc import Sequence
 from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.loop_support import explain_refusal
 from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.display_names import name_kind
-from dsgd_bench.analysis.winners import list_contenders, median_seconds
+from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.config.training_call import format_comment
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import training_code, training_factors
@@ -53,7 +54,7 @@ def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
     Both are empty unless the study trains a workload. An unreliable result advises
     nothing, so all its code is in the second list.
     """
-    columns = [x for x in shown if x.trial.factors.get("problem.workload")]
+    columns = [x for x in shown if x.trial.is_workload]
     if not columns:
         return [], []
     headline = choose_headline(columns)
@@ -83,29 +84,15 @@ def _list_compared(column: Column) -> list[ConfigSummary]:
 
 
 def _format_row(config: ConfigSummary, column: Column) -> list[str]:
-    """Return the code of a row, or else of the fastest row that a loop can run."""
-    introduction = ""
-    if reason := training_code.explain_refusal(config.trial):
-        introduction = f"A training loop cannot run {config.name}, because {reason}."
-        runnable = _find_runnable(column)
-        if runnable is None:
-            return format_comment(introduction)
-        config = runnable
-        introduction += f" The fastest row that it can run is {config.name}. "
+    """Return the code of a row, or the reason why a loop cannot run it."""
+    if reason := explain_refusal(config.trial):
+        text = f"A training loop cannot run {config.name}, because {reason}."
+        return format_comment(text)
     ranks = pluralize(config.trial.ranks, "rank")
     condition = f" with {column.phrase}" if column.phrase else ""
-    introduction += f"Changes to your DDP script for {config.name} on {ranks}"
-    introduction += f"{condition}:"
-    lines = format_comment(introduction) + training_code.format_code(config.group.first)
+    heading = f"Changes to your DDP script for {config.name} on {ranks}{condition}:"
+    lines = format_comment(heading) + training_code.format_code(config.group.first)
     plain = training_factors.find_plain_ddp(column.verdict)
     for sentence in training_factors.describe_factors(config, plain):
         lines += format_comment(sentence)
     return lines
-
-
-def _find_runnable(column: Column) -> ConfigSummary | None:
-    for config in list_contenders(column.verdict.configs):  # best first
-        is_timed = median_seconds(config) < inf
-        if is_timed and not training_code.explain_refusal(config.trial):
-            return config
-    return None

@@ -1,38 +1,35 @@
 """The PyTorch code with which a DDP script communicates as one row of a sweep did."""
 
-from typing import Any
-
-from dsgd_bench.algorithms import BALANCED, support
+from dsgd_bench.analysis.decision.loop_support import list_settings, uses_ddp
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.config import training_call
 from dsgd_bench.config.rate_scaling import MUON, MUON_DEFAULTS
 from dsgd_bench.config.training_call import format_comment
-from dsgd_bench.spec import own_batch
+from dsgd_bench.spec import communication
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.trial import AlgorithmSpec
 
-
-def explain_refusal(trial: TrialInfo) -> str:
-    """Return why a training loop cannot run a row; empty if it can."""
-    if trial.facts is None:
-        return f"this version does not know the algorithm {trial.algorithm}"
-    if trial.algorithm == BALANCED or _uses_ddp(trial):  # a sampler balances
-        return ""
-    clips = bool(trial.training and trial.training.optimizer.clip)
-    layout = support.LoopLayout(
-        workers=trial.participants, ranks_per_worker=trial.ranks_per_worker, clips=clips
-    )
-    refusal = support.why_unsupported(trial.facts, _list_settings(trial), layout)
-    return refusal.reason if refusal else ""
+WIDEN_TRAINABLE = (
+    "# The trials kept the trainable weights in float32.",
+    "for parameter in model.parameters():",
+    "    if parameter.requires_grad:",
+    "        parameter.data = parameter.data.float()",
+)
 
 
 def format_code(run: RunMetrics) -> list[str]:
     """Return the changes to the script's code; ``...`` stands for its loop."""
-    trial = run.trial
-    lines = _describe_conversions(run)
-    form = AlgorithmSpec(trial.algorithm, _list_settings(trial))
+    trial, job = run.trial, run.trial.cell.job
+    settings = list_settings(trial)
+    # The user's DDP trains the weights in their own types, and sends those types.
+    keeps_weights = job is not None and uses_ddp(trial) and not trial.cell.is_ddp_hook
+    if job and keeps_weights and job.messages == "16-bit":
+        settings.pop(communication.KEY, None)
+    lines = [] if keeps_weights else _describe_widening(run)
+    lines += _describe_arithmetic(trial)
+    form = AlgorithmSpec(trial.algorithm, settings)
     batch = trial.factors["problem.batch"]
-    if _uses_ddp(trial):
+    if uses_ddp(trial):
         lines += _describe_dropped_ranks(trial)
         return lines + training_call.format_ddp_changes(
             form, batch, trial.accumulation, has_peers=trial.ranks > 1
@@ -52,28 +49,20 @@ def format_code(run: RunMetrics) -> list[str]:
     )
 
 
-def _uses_ddp(trial: TrialInfo) -> bool:
-    """Return whether PyTorch's own DDP takes the steps of a row."""
-    if trial.algorithm == BALANCED:
-        return bool(trial.settings.get(DROP_STRAGGLERS))
-    is_built_in = trial.facts is not None and not trial.facts.is_plugin
-    return is_built_in and trial.is_all_reduce and "codec" not in trial.settings
-
-
-def _list_settings(trial: TrialInfo) -> dict[str, Any]:
-    """Return the settings that are arguments of the algorithm."""
-    others = *own_batch.REPLACED_KEYS, DROP_STRAGGLERS
-    return {key: value for key, value in trial.settings.items() if key not in others}
-
-
-def _describe_conversions(run: RunMetrics) -> list[str]:
-    """Return the comments on what a trial does to a model and its optimizer."""
-    trial, lines = run.trial, []
-    if any("weights were converted" in text for text in run.origin.workload_caveats):
-        lines += format_comment(
+def _describe_widening(run: RunMetrics) -> list[str]:
+    """Return the change for 16-bit weights that a trial has trained in float32."""
+    caveats = " ".join(run.origin.workload_caveats)
+    if "model.float()" in caveats:
+        return format_comment(
             "Call model.float() as soon as you have created the model, because the"
             " trials converted its 16-bit weights."
         )
+    return list(WIDEN_TRAINABLE) if "convert its trainable" in caveats else []
+
+
+def _describe_arithmetic(trial: TrialInfo) -> list[str]:
+    """Return the comments on a trial's precision and its use of Muon."""
+    lines = []
     if (precision := trial.factors.get("compute.precision", "float32")) != "float32":
         lines += format_comment(f"The gradients ran with the precision {precision}.")
     if trial.training and trial.training.optimizer.kind == MUON:

@@ -4,6 +4,8 @@ A trial's own values suit only its few steps, and can ruin a long training. Thei
 to plain DDP's values carry over, so the user gets only these.
 """
 
+from itertools import product
+from math import log
 from statistics import geometric_mean
 
 from dsgd_bench.algorithms import BASELINE, OVERLAPPED_BASELINE
@@ -13,6 +15,8 @@ from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config.learning_rate import scaling_rule
 from dsgd_bench.config.rate_scaling import AppliedTraining, find_family
+from dsgd_bench.spec.cell import JobSpec
+from dsgd_bench.spec.own_batch import ACCUMULATION
 
 NEGLIGIBLE = 0.05
 """The distance from 1 below which a factor is not worth a change."""
@@ -40,7 +44,8 @@ def find_plain_ddp(verdict: Verdict) -> ConfigSummary | None:
 
 def _trains_like_ddp(trial: TrialInfo) -> bool:
     is_exact = trial.algorithm in (BASELINE, OVERLAPPED_BASELINE)
-    return is_exact and trial.accumulation == 1 and "codec" not in trial.settings
+    has_own_batch = trial.settings.get(ACCUMULATION, 1) > 1
+    return is_exact and not has_own_batch and "codec" not in trial.settings
 
 
 def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[str]:
@@ -51,7 +56,7 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
     if training is None:
         return []
     sentences = []
-    if trial.accumulation > 1:
+    if trial.accumulation > 1 and not (plain and plain.trial.accumulation > 1):
         sentences.append("Step your scheduler only when the optimizer steps.")
 
     pairs = []
@@ -70,12 +75,14 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
     samples = geometric_mean(own / other for own, other in pairs)
     steps = samples * plain.trial.training.global_batch / training.global_batch
     rate = _find_rate(trial, training) / _find_rate(plain.trial, plain.trial.training)
+    rate = _choose_nearest_factor(rate, trial, plain.trial)
     others = _describe_other_settings(trial, plain.trial)
     is_alike = all(abs(factor - 1) < NEGLIGIBLE for factor in (rate, samples, steps))
     if is_alike and trial.is_all_reduce and not others:
         return [*sentences, KEEP_ALL]
 
     sentences += others
+    job = plain.trial.cell.job or JobSpec()
     if training.optimizer.kind != plain.trial.training.optimizer.kind:
         sentences.append("Tune the learning rate of that optimizer.")
     elif abs(rate - 1) < NEGLIGIBLE:
@@ -83,17 +90,38 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
     else:
         is_searched = row.has_searched_rate and plain.has_searched_rate
         caveat = "" if is_searched else " No search chose this factor, so tune it."
-        sentences.append(f"Multiply your peak learning rate by {rate:.3g}.{caveat}")
+        change = f", from {job.lr:.3g} to {rate * job.lr:.3g}" if job.lr else ""
+        sentences.append(
+            f"Multiply your peak learning rate by {rate:.3g}{change}.{caveat}"
+        )
         schedule = training.optimizer.schedule
         if is_searched and (schedule.warmup or schedule.warmup_fraction):
             sentences.append(ASSUMPTIONS)
     sentences.append(_describe_decay(trial, training))
-    sentences.append(
-        f"Train on {samples:.3g} times your samples: multiply your schedule's total and"
-        f" warm-up steps by {steps:.3g}, and run it to its end. Add a fifth to be surer"
-        " of your old loss."
-    )
+    sentences.append(_describe_length(samples, steps, job))
     return sentences + _list_caveats(trial, training, plain)
+
+
+def _describe_length(samples: float, steps: float, job: JobSpec) -> str:
+    """Return the new length of the training, given its two factors."""
+    length = f"on {samples:.3g} times your samples"
+    if job.steps:
+        length = f"for {max(1, steps * job.steps):,.0f} steps instead of {job.steps:,}"
+    return (
+        f"Train {length}: multiply your schedule's total and warm-up steps by"
+        f" {steps:.3g}, and run it to its end. Add a fifth to be surer of your old"
+        " loss."
+    )
+
+
+def _choose_nearest_factor(factor: float, trial: TrialInfo, plain: TrialInfo) -> float:
+    """Return the factor nearest to 1 between two rates that were about the best.
+
+    The time is flat around the best rate, so the ratio of the two best ones is noise.
+    """
+    pairs = product((1.0, *trial.cell.close_rates), (1.0, *plain.cell.close_rates))
+    factors = [factor * own / other for own, other in pairs]
+    return min(factors, key=lambda factor: abs(log(factor)))
 
 
 def _find_rate(trial: TrialInfo, training: AppliedTraining) -> float:
@@ -146,7 +174,8 @@ def _list_caveats(
             f"The speedup describes {steps:,.0f} steps of DDP. In a longer training, a"
             " rival's lead is usually smaller."
         )
-    if training.optimizer.kind in ("sgd", "torch.optim.SGD"):
-        halving = ", then halve the batches per step" if trial.accumulation > 1 else ""
+    if not find_family(training.optimizer):  # only Adam's factors hold well
+        is_larger = trial.accumulation > plain.trial.accumulation
+        halving = ", then halve the batches per step" if is_larger else ""
         sentences.append(f"If the loss ends higher, lower the rate{halving}.")
     return sentences

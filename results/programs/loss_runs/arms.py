@@ -54,7 +54,8 @@ class ClockRun(NamedTuple):
 
 def add_argument(call: str, argument: str) -> str:
     """Return a printed call with one more argument."""
-    return call.replace(") as optimizer:", f", {argument}) as optimizer:")
+    # Stored answers have the call in a ``with`` statement.
+    return re.sub(r"(?=\)\.start\(\)|\) as optimizer:)", f", {argument}", call)
 
 
 def read_note(answer: str, label: str) -> str:

@@ -47,7 +47,11 @@ TRACE_FORMATS = {
     "trace-17": 17,
     "2545db80": 17,
     "trace-18": 18,
+    "trace-19": 19,
 }
+WITH_CURRENT_DEFAULTS = {"trace-19", "snapshot-10"}
+"""The fixtures whose study files were recorded after 0.14.0."""
+
 CHECKPOINT_FORMATS = {
     "cf87a62": 1,
     "fbbef06": 2,
@@ -111,6 +115,7 @@ OTHER_FORMATS = {
         7: ("snapshot-7", "queued/nodes/jobs/0001-4-ranks/trials.jsonl"),
         8: ("snapshot-8", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
         9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
+        10: ("snapshot-10", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
     "record of a benchmark": {
@@ -123,6 +128,7 @@ OTHER_FORMATS = {
         4: ("commands-4", "results/confirmed/commands.json"),
         5: ("commands-5", "results/confirmed/commands.json"),
         6: ("commands-6", "results/raced/commands.json"),
+        7: ("commands-7", "results/raced/commands.json"),
     },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),
@@ -205,7 +211,8 @@ def unpack(version, folder):
     with tarfile.open(DATA / f"{version}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     for path in Path(folder).glob("*.toml"):
-        if "tuned" not in path.name:  # a tuned study is stored data
+        # A tuned study is stored data.
+        if "tuned" not in path.name and version not in WITH_CURRENT_DEFAULTS:
             text = path.read_text().replace("copies = ", "snapshots = ")
             text = text.replace("biased = true", "weights = false")
             path.write_text(with_former_defaults(text))

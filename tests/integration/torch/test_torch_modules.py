@@ -96,10 +96,6 @@ def complex_ones():
     return nn.Linear(12, 4, dtype=torch.complex64)
 
 
-def of_two_types():
-    return nn.Sequential(nn.Linear(12, 4), nn.Linear(4, 4, dtype=torch.float64))
-
-
 def elsewhere():
     return nn.Linear(12, 4, device="meta")
 
@@ -336,7 +332,6 @@ INVALID_MODULES = [
     ("no_module", {}, "returns a int"),
     ("no_parameters", {}, "no parameters to train"),
     ("complex_ones", {}, "complex64"),
-    ("of_two_types", {}, "more than one dtype: torch.float32, torch.float64"),
     ("elsewhere", {}, "is on the meta device"),
     ("lazy", {}, "is uninitialized"),
     ("no_scores", {}, r"must return logits of shape \(2, 4\)"),

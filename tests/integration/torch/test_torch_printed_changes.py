@@ -101,7 +101,7 @@ def simulate(folder, name):
             "schedule": {"kind": "cosine"},
         },
         "algorithm": algorithm,
-        "compute": {"mode": "emulated", "seconds": 0.001},
+        "compute": {"mode": "emulated", "seconds": 0.001, "precision": "float32"},
         "measure": {"target": target, "snapshots": 3, "stop_at_target": False},
     }
     db.simulate(db.read_study(tables), results=folder / name, progress=False)

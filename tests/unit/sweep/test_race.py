@@ -218,24 +218,25 @@ def test_a_rival_that_always_crashes_is_left_out_with_its_reason(broken, other):
     assert len(list_leaders(answer, other)) == 4
 
 
-def test_plain_ddp_has_two_seeds_even_if_every_rival_crashes():
+def test_plain_ddp_has_four_seeds_even_if_every_rival_crashes():
     model = Model(alter=alter_race("sgp", crash))
     for changes in {}, {"algorithm.kind": ["allreduce-bucketed", "sgp"]}:
         answer = model.answer(changes)
-        assert sorted(trial.seed for trial in list_plain(answer)) == [0, 1]
+        assert sorted(trial.seed for trial in list_plain(answer)) == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize("exponent", [0, 1])
-def test_plain_ddp_has_two_seeds_and_its_own_rate(exponent):
+def test_plain_ddp_has_four_seeds_and_its_own_rate(exponent):
     model = Model(transfers={"allreduce": 0.1}, rate_exponent=exponent)
     answer = model.answer(SLOW_LINKS)
     plain = list_plain(answer)
-    assert sorted(trial.seed for trial in plain) == [0, 1]
+    assert sorted(trial.seed for trial in plain) == [0, 1, 2, 3]
     forms = {(x.algorithm.kind, x.compute.accumulation, is_narrow(x)) for x in plain}
     assert forms == {("allreduce-bucketed", 1, False)}
     assert measure_detuning(model, plain[0]) < 1.2
     raced = [x for x in model.list_trials(Purpose.RACE) if x.cell.is_plain_ddp]
     assert len({trial.optimizer.lr for trial in raced}) == 3
+    assert len([trial for trial in raced if trial.seed >= 2]) == 2
     assert list_leaders(answer, "allreduce")[0].compute.accumulation > 2
 
 
@@ -247,7 +248,7 @@ def test_plain_ddp_takes_the_rate_of_a_leader_with_its_batch():
     model = Model(alter=alter, transfers={"allreduce": 0.001})
     model.answer(SLOW_LINKS | {"forms.accumulation": [1]})
     raced = [x for x in model.list_trials(Purpose.RACE) if x.cell.is_plain_ddp]
-    assert [(x.seed, is_narrow(x)) for x in raced] == [(0, False), (1, False)]
+    assert [(x.seed, is_narrow(x)) for x in raced] == [(x, False) for x in range(4)]
     assert measure_detuning(model, raced[0]) < 1.2
 
 
@@ -260,6 +261,15 @@ def test_plain_ddp_does_not_pay_for_an_overlap_that_slows_it_down():
     answer = Model(alter=alter).answer()
     assert list_plain(answer) == list_leaders(answer, "allreduce")
     assert {trial.algorithm.kind for trial in list_plain(answer)} == {"allreduce"}
+
+
+@pytest.mark.parametrize(("offset", "factors"), [(1, []), (2**0.22, [2**0.5])])
+def test_a_leader_records_the_rates_that_are_about_as_fast(offset, factors):
+    """A rate at a factor f from the best one costs 1 + (ln f)² times the samples."""
+    model = Model()
+    first = list_leaders(model.answer(), "sgp")[0].optimizer.lr
+    leaders = list_leaders(Model(rates={"sgp": offset * first}).answer(), "sgp")
+    assert leaders[0].cell.close_rates == pytest.approx(factors, rel=0.01)
 
 
 def test_the_control_runs_once_for_half_as_long_again_as_the_winner():

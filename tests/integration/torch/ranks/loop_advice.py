@@ -73,7 +73,7 @@ def run_printed_call(form, inner=SGD, clipping="", **options):
     }
     text = "\n".join(format_training_call(form, BATCH, ACCUMULATION, **options))
     if clipping == "max_grad_norm":
-        text = text.replace(") as opt", f", max_grad_norm={MAX_NORM}) as opt")
+        text = text.replace(").start()", f", max_grad_norm={MAX_NORM}).start()")
     exec(text.replace("...", "train(optimizer, loader)"), names)
     assert (flat(model) != initial).all(), text
     assert model(dataset).square().mean() < initial_loss, text

@@ -117,8 +117,8 @@ def the_constructor_accepts_every_plan():
             scope = {"model": model, "optimizer": inner, "dataset": range(999)}
             scope |= {"loader": range(999), "sequence_length": BATCH.sequence_tokens}
             code = "\n".join(script.key_lines(Plan(method, BATCH)))
-            if call := re.search(r"(?s)(from dsgd.*\n)with (.*) as optimizer:", code):
-                exec(f"{call[1]}optimizer = {call[2]}", scope)
+            if call := re.search(r"(?s)(from dsgd.*)\.start\(\)", code):
+                exec(call[1], scope)
             count += scope["optimizer"] is not inner
     assert count > 150
 

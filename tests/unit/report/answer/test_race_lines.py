@@ -1,16 +1,20 @@
 """The result of a race, and its answer, on runs with given times."""
 
+import re
 from dataclasses import replace
 from itertools import chain
+from random import Random
 from statistics import geometric_mean
 
 import pytest
+from msgspec import structs
 
 from dsgd_bench.analysis.stats.speedup_interval import estimate_speedup
 from dsgd_bench.report import Report
 from dsgd_bench.report.answer.result_lines import summarize_result
 from dsgd_bench.report.answer.verdict import list_beaten_trials
 from dsgd_bench.report.export.cells import describe_cells
+from dsgd_bench.spec.cell import JobSpec
 from tests.support.runs.report_curves import make_study
 from tests.support.runs.report_verdicts import race_runs, single_verdict, with_seeds
 from tests.unit.report.answer.test_answer import answer, list_times, note, result_of
@@ -64,7 +68,7 @@ def test_a_side_wins_if_and_only_if_the_interval_excludes_1(times, winner):
 def test_the_answer_opens_with_plain_ddp_and_names_only_the_tested_rival():
     overview = answer(*make_race(10.0, 11.0, 15.0, 10.5))
     assert overview.lead == (
-        "The best choice, SGP, is about 4.0 times as fast as plain DDP."
+        "The best choice, SGP, is about 4.0 times as fast as plain DDP (3.6 to 4.4)."
         " SGP is about 2.0 times as fast as the best all-reduce."
     )
     assert list_times(overview) == {
@@ -74,21 +78,75 @@ def test_the_answer_opens_with_plain_ddp_and_names_only_the_tested_rival():
         "DASGD": [">50.0†"],
         "SGP": ["11.5"],
     }
-    gain = "On 2 seeds, the best all-reduce was 2.00 times as fast as plain DDP."
+    gain = "On 2 seeds, SGP took 10.5 s, and plain DDP 42.0 s."
     assert gain in result_of(overview)
     assert not note(overview, "Next")
 
 
-def test_two_lucky_seeds_give_a_rival_no_gain_over_plain_ddp():
-    result = single_verdict(
-        race_runs("sgp", "leader", 10.0, 11.0, 59.0, 41.0),
-        race_runs("allreduce", "leader", *BASELINE),
-        race_runs("allreduce-bucketed", "challenger", 20.0, 22.0, is_plain_ddp=True),
-    ).result
-    assert result.leader is result.rival
-    assert result.advised is result.plain.plain
-    assert result.plain.speedup == pytest.approx(result.speedup)
-    assert result.keeps_plain_ddp
+def draw_race(random):
+    """Return a race whose rows share each seed's luck, and may stall or miss."""
+    luck = [random.lognormvariate(0, 0.2) for _ in range(random.randint(4, 8))]
+
+    def draw_times(count):
+        mean = random.uniform(4, 25)
+        times = [mean * x * random.lognormvariate(0, 0.1) for x in luck[:count]]
+        if random.random() < 0.3:
+            times[random.randrange(count)] = random.choice([None, 45.0])
+        return times
+
+    rival = race_runs("sgp", "leader", *draw_times(len(luck)))
+    times = draw_times(len(luck))
+    if random.random() < 0.2:
+        return rival, race_runs("allreduce", "leader", *times, is_plain_ddp=True)
+    plain = race_runs(
+        "allreduce-bucketed", "challenger", *draw_times(4), is_plain_ddp=True
+    )
+    return rival, race_runs("allreduce", "leader", *times), plain
+
+
+@pytest.mark.slow
+def test_the_gain_over_plain_ddp_is_the_ratio_of_two_times_in_the_answer():
+    random, gains = Random(0), 0
+    for _ in range(60):
+        rows = draw_race(random)
+        overview, result = answer(*rows), single_verdict(*rows).result
+        headline = re.search(r"([\d.]+) times as fast as plain DDP", overview.lead)
+        assert bool(headline) == (result.advised is not result.plain.plain)
+        if not headline:
+            continue
+        gains += 1
+        shown = r"took ([\d.]+) s, and plain DDP ([\d.]+) s"
+        best, plain = re.search(shown, result_of(overview)).groups()
+        ratio = float(plain) / float(best)
+        assert abs(float(headline[1]) - ratio) <= 0.05 + 0.01 * ratio
+
+        runs = result.advised.group.runs[: len(rows[-1])]
+        times = [run.target.seconds or 1.2 * 50 for run in runs]
+        assert float(best) == pytest.approx(geometric_mean(times), rel=0.005)
+        assert list_times(overview)["plain DDP"][0].rstrip("†").endswith(plain)
+        if result.plain.interval:
+            low, high = result.plain.interval
+            assert (low * high) ** 0.5 == pytest.approx(result.plain.speedup)
+    assert gains > 20
+
+
+def with_job(rows, **fields):
+    def describe(run):
+        cell = structs.replace(run.trial.cell, job=JobSpec(**fields))
+        return replace(run, trial=replace(run.trial, cell=cell))
+
+    return [list(map(describe, row)) for row in rows]
+
+
+@pytest.mark.parametrize(
+    ("messages", "advised"), [("mixed", "sgp"), ("sparse", "allreduce")]
+)
+def test_no_gain_is_claimed_over_a_ddp_that_no_trial_has_run(messages, advised):
+    rows = with_job(make_race(10.0, 11.0, 15.0, 10.5), messages=messages)
+    record, overview = single_verdict(*rows).record(), answer(*rows)
+    assert (record["plain_ddp"], record["result"]["advised"]) == (None, advised)
+    assert "The gain over your DDP is unknown" in overview.lead
+    assert "plain DDP" not in (*list_times(overview), overview.lead)
 
 
 def test_an_undecided_lead_over_plain_ddp_advises_it_everywhere():

@@ -7,14 +7,15 @@ import re
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import find_training
-from dsgd_bench.report.answer import training
+from dsgd_bench.report.answer import training, training_code
 from dsgd_bench.report.answer.grid import list_columns
-from dsgd_bench.spec.cell import CellSpec
+from dsgd_bench.spec.cell import CellSpec, JobSpec
 from tests.support.runs.known_runs import change, disturb
 from tests.support.runs.report_verdicts import make_runs, single_verdict
 
@@ -97,6 +98,7 @@ def test_a_winning_rival_gets_its_call_and_all_reduce_follows():
     code, (other,) = print_code(form, ALL_REDUCE, changes={"optimizer.clip": 2})
     call = join_words(code)
     assert 'optimizer, "osgp", communication_dtype="bfloat16", max_grad_norm=2)' in call
+    assert re.search(r"\)\.start\(\)\n\.\.\. .*\noptimizer\.finish\(\)\n", code)
     assert "every 2 batches of 5, with loss / 2" in call
     assert other.splitlines()[1:] == [
         "# Keep your DDP.",
@@ -114,6 +116,64 @@ def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     assert "describes 200 steps of DDP" in rival
     assert "peak learning rate by 2. Keep your weight decay." in all_reduce
     assert "warm-up steps by 0.6," in all_reduce
+
+
+def with_cell(runs, **fields):
+    cell = structs.replace(runs[0].trial.cell, **fields)
+    return [replace(run, trial=replace(run.trial, cell=cell)) for run in runs]
+
+
+def race_against_job(job, own_rates=(), plain_rates=()):
+    """Return the verdict and changes of a job with 4 batches, of which SGP takes 8."""
+    changes = {"compute.accumulation": 4, "optimizer.scaling": "linear"}
+    form = {"kind": "sgp", "compute": {"accumulation": 8}}
+    rival = make_raced_row(form, 0.0032, 1.0, [3] * 4, **changes)
+    plain = make_raced_row(ALL_REDUCE, 0.00566, 3.0, [2] * 4, **changes)
+    plain = [replace(x, times=replace(x.times, samples_per_second=8)) for x in plain]
+    verdict = single_verdict(
+        with_cell(rival, job=job, close_rates=own_rates),
+        with_cell(plain, job=job, close_rates=plain_rates, is_plain_ddp=True),
+    )
+    (code, _), _ = training.list_notes(list_columns([verdict]))
+    return verdict, join_words(code.text)
+
+
+def test_the_advice_is_in_the_units_of_the_job():
+    """A step of the job has 4 ranks with 4 batches of 5, which take 10 s."""
+    verdict, code = race_against_job(JobSpec(lr=0.001, steps=3600))
+    assert "rate by 0.565, from 0.001 to 0.000565." in code
+    assert "Train for 2,700 steps instead of 3,600: multiply" in code
+    assert "times your samples" not in code
+    assert "3,600 steps would take about 3.4 h instead of 10.0 h" in verdict.sentence
+
+
+@pytest.mark.parametrize(
+    ("own", "plain", "expected"),
+    [
+        ((1.41,), (), "rate by 0.797."),
+        ((0.707, 1.41), (0.707, 1.41), "rate by 1.13."),
+        ((1.77,), (), "Keep your learning rate."),
+    ],
+)
+def test_the_factor_on_the_rate_is_the_close_one_nearest_to_1(own, plain, expected):
+    assert expected in race_against_job(JobSpec(), own, plain)[1]
+
+
+@pytest.mark.parametrize(
+    ("kind", "remedy", "expected"),
+    [
+        ("allreduce", "call model.float()", None),
+        ("sgp", "call model.float()", "model.float()"),
+        ("sgp", "convert its trainable parameters", "if parameter.requires_grad:"),
+    ],
+)
+def test_16_bit_weights_change_only_for_a_rival(kind, remedy, expected):
+    row = make_row({"kind": kind, "communication_dtype": "bfloat16"}, 1.0, {})
+    (run,) = with_cell(row, job=JobSpec(messages="16-bit"))
+    origin = structs.replace(run.origin, workload_caveats=[remedy])
+    code = "\n".join(training_code.format_code(replace(run, origin=origin)))
+    assert code.count(".float()") == bool(expected)
+    assert expected in code if expected else "hook" not in code
 
 
 def test_a_factor_on_the_rate_names_the_warm_up_with_which_it_was_found():
@@ -198,8 +258,11 @@ def test_a_group_keeps_the_batch_of_one_rank():
 def test_a_form_that_no_loop_runs_is_replaced_by_the_fastest_that_one_does():
     chunked = {"kind": "odsgd", "chunks": 4}
     code, _ = print_code(chunked, SGP, ALL_REDUCE)
-    assert "A training loop cannot run OD-SGD" in code
     assert '"osgp"' in code
+    verdict = decide(chunked, SGP, ALL_REDUCE)
+    assert verdict.result.leader.trial.algorithm == "odsgd"
+    assert verdict.record()["result"]["advised"] == "osgp"
+    assert re.search("A training loop cannot run OD-SGD.* Use OSGP", verdict.sentence)
     code, _ = print_code(chunked)
     assert all(line.startswith("# ") for line in code.splitlines())
 
