@@ -20,7 +20,6 @@ from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 from dsgd_bench.fabric.gpu.window import GpuWindow
 from dsgd_bench.fabric.mpi import interrupts
 from dsgd_bench.fabric.mpi.group_reducer import GroupReducer
-from dsgd_bench.fabric.mpi.helper_thread import INTERRUPT_POLL_SECONDS
 
 if TYPE_CHECKING:
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -96,7 +95,7 @@ class IpcCollectives:
 
     def _wait_until_completed(self, count: int) -> None:
         while self._completed < count:
-            if cast(GroupReducer, self._reducer).wait(INTERRUPT_POLL_SECONDS):
+            if cast(GroupReducer, self._reducer).wait(interrupts.POLL_SECONDS):
                 self._completed += 1
             else:
                 interrupts.poll()

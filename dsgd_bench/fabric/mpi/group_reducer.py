@@ -3,11 +3,14 @@
 import threading
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dsgd_bench.arrays import Device
-from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+if TYPE_CHECKING:
+    from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 
 class GroupReducer:
@@ -24,7 +27,7 @@ class GroupReducer:
         The device of the vectors.
     """
 
-    def __init__(self, fabric: MpiFabric, device: Device) -> None:
+    def __init__(self, fabric: "MpiFabric", device: Device) -> None:
         self._fabric, self._device = fabric, device
         self._is_oversubscribed = fabric.oversubscribed
         self._started: SimpleQueue[Callable[[], None] | None] = SimpleQueue()

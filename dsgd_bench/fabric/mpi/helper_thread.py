@@ -7,8 +7,6 @@ import numpy as np
 
 from dsgd_bench.fabric.mpi import interrupts, osc_ucx
 
-INTERRUPT_POLL_SECONDS = 0.2
-
 
 class HelperThread:
     """`base.BackgroundThread` as a persistent thread, started with the first task."""
@@ -40,7 +38,7 @@ class HelperThread:
             self._task_done.release()
 
     def join(self) -> None:
-        timeout = INTERRUPT_POLL_SECONDS if interrupts.are_enabled() else None
+        timeout = interrupts.POLL_SECONDS if interrupts.are_enabled() else None
         while not self._task_done.acquire(timeout=timeout):
             interrupts.poll()
         self.check()

@@ -7,6 +7,9 @@ exception, and its own handlers run. Studies install none, and wait inside MPI.
 import threading
 from collections.abc import Callable
 
+POLL_SECONDS = 0.2
+"""Interval between the polls of a thread that waits for another thread."""
+
 _callbacks: list[Callable[[], None]] = []
 
 

@@ -79,6 +79,7 @@ def check_row(kind, expected, settings=None, *, offloads=False, **options):
 
 
 @mock.patch("dsgd_bench.pytorch.runs.distributed.AVERAGING_FREE_VECTORS", 10**12)
+@mock.patch("dsgd_bench.arrays.sixteen_bit.MIN_GPU_PIECE_ELEMENTS", 2**13)
 def ipc_adds_what_the_manual_says():
     rows = ("adpsgd", {}, 4), ("dasgd", {"every": 1}, 0), ("dasgd", {"every": 2}, 4)
     rows += ("adpsgd", {"communication_dtype": "bfloat16"}, 6), ("sgp", {}, 8)
