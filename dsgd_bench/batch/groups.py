@@ -12,12 +12,18 @@ from typing import Any, NamedTuple
 from dsgd_bench.batch.slurm.gpus import count_per_node
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.spec.batch import LocalSpec, SlurmSpec
+from dsgd_bench.spec.batch import LocalSpec, SlurmSpec, parse_time_limit
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 
 JOBS_FOLDER = "jobs"
 """Name of the subfolder of a study's results that holds its jobs."""
+
+TIME_FACTOR, STARTUP_SECONDS = 2.0, 240.0
+"""A derived time limit has this multiple of the estimate, and time for the start."""
+
+UNCERTAIN_SECONDS = 3600.0
+"""The least time limit of a job whose estimate is missing, or rests on guesses."""
 
 
 @dataclass(frozen=True)
@@ -114,7 +120,7 @@ class TrialGroup:
     seconds : float or None
         Estimated total duration; None if any trial has no estimate.
     cores_per_rank : int
-        Number of cores per rank; see `slurm.script.assign_cores`.
+        Number of cores per rank; see `slurm.script.assign_resources`.
     may_add_memory : bool
         Whether the job may request memory that the machine file does not ask for.
     result_bytes : float or None
@@ -127,6 +133,10 @@ class TrialGroup:
         Whether the jobs that are submitted after this one need its runs.
     after : tuple of str
         The ids of the jobs that must have succeeded before this one starts.
+    follows : tuple of str
+        The ids of the jobs that must have ended before this one starts.
+    stop_margin, max_seconds : float
+        The machine's margin and the partition's limit, for a derived time limit.
     """
 
     trials: tuple[Trial, ...]
@@ -139,6 +149,9 @@ class TrialGroup:
     plan: PlanWork | None = None
     is_awaited: bool = False
     after: tuple[str, ...] = ()
+    follows: tuple[str, ...] = ()
+    stop_margin: float = 0.0
+    max_seconds: float = math.inf
 
     @property
     def ranks(self) -> int:
@@ -199,6 +212,34 @@ class TrialGroup:
         return self.ranks if uses_gpus else 0
 
     @property
+    def runs_alone(self) -> bool:
+        """Whether the job waits for the study's others; an array asks for overlap."""
+        return isinstance(self.batch, SlurmSpec) and self.batch.array == 1
+
+    @property
+    def time(self) -> str:
+        """The time limit of the machine file, or else one from the estimate."""
+        if self.batch.time:
+            return self.batch.time
+        seconds = TIME_FACTOR * (self.seconds or 0.0) / self.jobs
+        seconds += STARTUP_SECONDS + self.stop_margin
+        is_uncertain = any(
+            trial.compute.mode == "measured" or trial.problem.kind == "torch"
+            for trial in self.trials
+        )
+        if is_uncertain or self.seconds is None:
+            seconds = max(seconds, UNCERTAIN_SECONDS)
+        hours, minutes = divmod(math.ceil(min(seconds, self.max_seconds) / 60), 60)
+        days, hours = divmod(hours, 24)
+        clock = f"{hours:02}:{minutes:02}:00"
+        return f"{days}-{clock}" if days else clock
+
+    @property
+    def limit_seconds(self) -> int:
+        """The time limit in seconds."""
+        return parse_time_limit(self.time)
+
+    @property
     def max_starts(self) -> int:
         """Number of times that the jobs may start, including their restarts."""
         return self.jobs * (1 + self.batch.restarts)
@@ -206,7 +247,7 @@ class TrialGroup:
     @property
     def max_hours(self) -> float:
         """Hours of all jobs if every start reaches the time limit."""
-        return self.max_starts * self.batch.seconds / 3600
+        return self.max_starts * self.limit_seconds / 3600
 
     @property
     def max_core_hours(self) -> float:
@@ -215,7 +256,7 @@ class TrialGroup:
 
     def time_limit_warning(self, stop_margin: float) -> str:
         """Return a warning if the trials will exceed the time limit, else ""."""
-        usable_seconds = self.batch.seconds - stop_margin
+        usable_seconds = self.limit_seconds - stop_margin
         if self.seconds is None or self.seconds <= self.jobs * usable_seconds:
             return ""
         if self.seconds <= self.max_starts * usable_seconds:
@@ -228,14 +269,14 @@ class TrialGroup:
             )
         else:
             starts = self.max_starts
-            remedy = (
-                f"increase {self.batch.limit_keys}, or submit again for the remaining "
-                "trials"
-            )
+            keys = self.batch.limit_keys
+            if self.plan:  # it is never an array
+                keys = f"{self.batch.system}.time or {self.batch.system}.restarts"
+            remedy = f"increase {keys}, or submit again for the remaining trials"
         work = self.plan.task if self.plan else pluralize(len(self.trials), "trial")
         verb = "takes" if self.plan or len(self.trials) == 1 else "take"
         return (
             f"the {work} on {pluralize(self.ranks, 'rank')} {verb} about "
-            f"{self.seconds:.0f} s in total, more than {starts} x ({self.batch.seconds}"
+            f"{self.seconds:.0f} s in total, more than {starts} x ({self.limit_seconds}"
             f" s time limit - {stop_margin:g} s stop margin): {remedy}"
         )

@@ -19,6 +19,7 @@ from markupsafe import Markup
 
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.io.escape import printable
 
 SCRIPT_FILE, TRIALS_FILE, MACHINE_FOLDER = "job.sh", "trials.txt", "machine"
 """Names in a job's folder: the script, the trial list and the machine file's folder."""
@@ -95,6 +96,7 @@ def template_variables(
     submission: Submission, group: TrialGroup, folder: Path
 ) -> dict[str, Any]:
     """Return the template variables that are common to all batch systems."""
+    launcher = " ".join(submission.machine.launcher)
     return {
         "study": submission.study.name,
         "trials": len(group.trials),
@@ -103,6 +105,7 @@ def template_variables(
         "preamble": group.batch.preamble,
         "stop_margin": math.ceil(submission.machine.stop_margin),
         "launcher": submission.machine.launcher[0],
+        "launch_line": printable(launcher.replace("{ranks}", str(group.ranks))),
         "here": os.getcwd(),  # noqa: PTH109 - a string, as in the shell
         "folder": folder,
         "python": sys.executable,

@@ -32,7 +32,7 @@ def print_job_table(
             str(group.nodes),
             group.plan.task if group.plan else str(len(group.trials)),
             str(group.jobs),
-            format_duration(group.batch.seconds),
+            format_duration(group.limit_seconds),
             "unknown" if group.seconds is None else format_duration(group.seconds),
             format_hours(group.core_hours),
             format_hours(group.max_core_hours),
@@ -102,6 +102,8 @@ def _describe_assumptions(groups: Sequence[TrialGroup]) -> Iterator[str]:
 
     if any(group.is_awaited for group in groups[:-1]):
         yield "the other jobs wait for the first one, because they need its runs"
+    if len(groups) > 1 and all(group.runs_alone for group in groups):
+        yield "the jobs run one after another, because they could share switches"
     trials = [trial for group in groups if not group.plan for trial in group.trials]
     if any(map(gpu_estimate.applies_to, trials)):
         yield gpu_estimate.NOTE

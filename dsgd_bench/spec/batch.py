@@ -55,31 +55,33 @@ BatchSystemName = Literal["slurm", "local"]
 """Name of a batch system, which is also the name of its table in a machine file."""
 
 
+def parse_time_limit(time: str) -> int:
+    """Return the seconds of a `TimeLimit`."""
+    days, _, clock = time.rpartition("-")
+    if ":" not in clock:
+        return 60 * int(clock)
+    hours, minutes, rest = map(int, clock.split(":"))
+    return ((24 * int(days or 0) + hours) * 60 + minutes) * 60 + rest
+
+
 class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Job settings common to all batch systems.
 
     Attributes
     ----------
-    time : str
-        Time limit of a job: ``HH:MM:SS``, ``D-HH:MM:SS`` or minutes.
+    time : str or None
+        Time limit of a job: ``HH:MM:SS``, ``D-HH:MM:SS`` or minutes. The default is
+        twice the job's estimate plus about five minutes, within the partition's limit.
+        If the gradients are measured or the model is your own, it is at least an hour.
     restarts : int
         Maximum number of times that a job is requeued after stopping unfinished.
     preamble : tuple of str
         Shell commands to run before the trials.
     """
 
-    time: TimeLimit
+    time: TimeLimit | None = None
     restarts: NonNegativeInt = 0
     preamble: tuple[ShellLine, ...] = ()
-
-    @property
-    def seconds(self) -> int:
-        """The time limit in seconds."""
-        days, _, clock = self.time.rpartition("-")
-        if ":" not in clock:
-            return 60 * int(clock)
-        hours, minutes, rest = map(int, clock.split(":"))
-        return ((24 * int(days or 0) + hours) * 60 + minutes) * 60 + rest
 
 
 class LocalSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -12,6 +12,7 @@ from dsgd_bench.study import runner
 from dsgd_bench.study.outcomes import StudyDisplay, StudyOutcome
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.study.ranks.rank_launcher import RankLauncher
+from dsgd_bench.study.ranks.series import trains_in_job
 from dsgd_bench.trace.trials import SKIPPED_FOLDERS
 
 if TYPE_CHECKING:
@@ -28,12 +29,16 @@ true."""
 
 @contextmanager
 def on_new_ranks(machine: Machine, display: StudyDisplay) -> Iterator[Execute]:
-    """Launch the ranks; one launch serves the pilot, probes and race of each size."""
+    """Launch the ranks; one launch serves the pilot, probes and race of each size.
+
+    In a batch job, it also serves the sweep's trainings.
+    """
     with RankLauncher(keeps_ranks=True) as shared:
 
         def execute(study: Study, results: Path, is_silent: bool) -> StudyOutcome:
             shown = SilentDisplay() if is_silent else display
-            if study.name in SKIPPED_FOLDERS:
+            joins = all(trains_in_job(trial, machine) for trial in study.trials)
+            if joins or study.name in SKIPPED_FOLDERS:
                 return runner.run_study(study, machine, results, shown, launcher=shared)
             shared.dismiss()  # idle ranks must not disturb a trial
             return runner.run_study(study, machine, results, shown)

@@ -19,7 +19,7 @@ from dsgd_bench.batch.local.tickets import Ticket
 from dsgd_bench.batch.script import SCRIPT_FILE
 from dsgd_bench.errors import DsgdError
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec.batch import LocalSpec
+from dsgd_bench.spec.batch import parse_time_limit
 
 OUTCOME_FILE = "ended.txt"
 """File in the folder of an ended job, which contains one of `OUTCOMES`."""
@@ -76,7 +76,7 @@ class JobSupervisor:
     def _run(self) -> str:
         """Run the script until it needs no requeue or has no restarts left."""
         record = records.read_record(self._folder)
-        seconds = LocalSpec(time=record.time).seconds
+        seconds = parse_time_limit(record.time)
         outcome = ""
         for restarts in range(record.restarts + 1):
             if restarts:  # requeue behind the jobs that have been waiting

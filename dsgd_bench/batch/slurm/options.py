@@ -22,6 +22,7 @@ RESERVED_OPTIONS = {
     "--ntasks": "the study sets it",
     "--ntasks-per-node": "use slurm.ranks_per_node",
     "--cpus-per-task": "use slurm.cores_per_rank",
+    "--cpus-per-gpu": "use slurm.cores_per_rank, which sets --cpus-per-task",
     "--time": "use slurm.time",
     "--gpus-per-node": "use slurm.gpus_per_node",
     "--account": "use slurm.account",
@@ -78,6 +79,7 @@ OPTION_VARIABLES = {
 
 HIDDEN_VARIABLES = {
     "SBATCH_ARRAY_INX": "slurm.array sets it",
+    "SBATCH_CPUS_PER_GPU": "the job script sets --cpus-per-task",
     "SBATCH_ERROR": "all output goes to one log next to the script",
     "SBATCH_EXCLUSIVE": "slurm.exclusive sets it",
     "SBATCH_JOB_NAME": "each job needs a unique name so that it can be looked up",
@@ -182,8 +184,9 @@ def find_value(text: str, name: str, short: str = "") -> str:
     return value
 
 
-def remove_dependencies(text: str) -> str:
-    """Return a job script that waits for no other job."""
+def split_dependency(text: str) -> tuple[str, str]:
+    """Return a job script that waits for no other job, and the dependency it had."""
+    dependency = ""
     for line in _directives(text):
         given, kept = _directive_arguments(line), []
         arguments = iter(given)
@@ -191,11 +194,13 @@ def remove_dependencies(text: str) -> str:
             if not argument.startswith(("--dep", "-d")):
                 kept.append(argument)
             elif argument == "-d" or re.fullmatch("--[a-z]+", argument):
-                next(arguments, None)  # its value
+                dependency = next(arguments, "")
+            else:
+                dependency = re.sub(r"^(--[a-z]+=|-d)", "", argument)
         if kept != given:
             replacement = f"#SBATCH {shlex.join(kept)}\n" if kept else ""
             text = text.replace(f"{line}\n", replacement)
-    return text
+    return text, dependency
 
 
 def _directives(text: str) -> list[str]:

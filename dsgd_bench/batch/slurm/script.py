@@ -16,7 +16,6 @@ PASSED_KEYS = (
     "account",
     "qos",
     "constraint",
-    "time",
     "gpus_per_node",
     "exclusive",
     "at_once",
@@ -27,6 +26,9 @@ PASSED_KEYS = (
 
 SMT_OPTIONS = ("--thr", "--hint", "--ntasks-per-c", "--extra-", "-B")
 """Prefixes of the options with which a user decides how hardware threads are used."""
+
+DISTRIBUTION_OPTIONS = ("--di", "-m")
+"""Prefixes of the options with which a user decides where the tasks go."""
 
 UNSAFE_CHARACTERS = "'\"`\\"
 """Characters that Slurm interprets differently from a shell on ``#SBATCH`` lines."""
@@ -54,17 +56,43 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
         variables["options"] = (*spec.options, request.option)
     text = script.render_template(template, variables)
     options.check_script(text, template.name, group.jobs)
-    if group.after or submission.reservation:
-        # The first job has waited, and Slurm rejects a dependency that it forgot.
-        text = options.remove_dependencies(text)
+    # The first job has waited, and Slurm rejects a dependency that it forgot.
+    has_waited = bool(group.after or submission.reservation)
+    return _add_dependencies(text, group, has_waited=has_waited)
+
+
+def _add_dependencies(text: str, group: TrialGroup, *, has_waited: bool) -> str:
+    """Return a script that waits for the group's jobs, and for the user's own.
+
+    The rendered text is edited, because sites keep their own copies of the templates.
+    """
+    independent, own = options.split_dependency(text)
+    follows = [job for job in group.follows if job not in group.after]
+    if not has_waited and (not follows or "?" in own):  # Slurm cannot mix OR and AND
+        return text
+    conditions = [own] if own and not has_waited else []
     if group.after:
-        dependency = f"#SBATCH --dependency=afterok:{':'.join(group.after)}\n"
-        dependency += "#SBATCH --kill-on-invalid-dep=yes\n"
-        text = text.replace("\n#SBATCH ", f"\n{dependency}#SBATCH ", 1)
-    return text
+        conditions.append(f"afterok:{':'.join(group.after)}")
+    if follows:
+        conditions.append(f"afterany:{':'.join(follows)}")
+    lines = f"#SBATCH --dependency={','.join(conditions)}\n" if conditions else ""
+    if group.after:
+        lines += "#SBATCH --kill-on-invalid-dep=yes\n"
+    return independent.replace("\n#SBATCH ", f"\n{lines}#SBATCH ", 1)
 
 
-def assign_cores(submission: Submission, group: TrialGroup) -> TrialGroup:
+def assign_resources(submission: Submission, group: TrialGroup) -> TrialGroup:
+    """Return a job with its cores, and with the bounds of a derived time limit."""
+    group = _assign_cores(submission, group)
+    group = replace(group, stop_margin=submission.machine.stop_margin)
+    if group.batch.time or not isinstance(group.batch, SlurmSpec):
+        return group
+    variables = _template_variables(submission, group, submission.folder)
+    text = script.render_template(Path(group.batch.template), variables)
+    return replace(group, max_seconds=partitions.SlurmCluster().find_max_seconds(text))
+
+
+def _assign_cores(submission: Submission, group: TrialGroup) -> TrialGroup:
     """Return a job with its cores per rank, which the machine file may leave open.
 
     The ranks of a partly filled node get no more, so that all sizes are comparable.
@@ -107,6 +135,11 @@ def _template_variables(
     log_folder = _check_sbatch_value(
         str(folder).replace("%", "%%"), "the results folder"
     )
+    launcher = submission.machine.launcher
+    uses_gpus = any(trial.compute.device == "cuda" for trial in group.trials)
+    has_distribution = any(x.startswith(DISTRIBUTION_OPTIONS) for x in spec.options)
+    has_binding = any(word.startswith(("--cpu-bind", "--hint")) for word in launcher)
+    has_binding |= any(option.startswith("--hint") for option in spec.options)
     return (
         {key: getattr(group.batch, key) for key in PASSED_KEYS}
         | common
@@ -115,13 +148,15 @@ def _template_variables(
                 f"{submission.study.name}-{group.ranks}", "the study's name"
             ),
             "partition": _partition(group),
+            "time": group.time,
             "nodes": group.nodes,
             "ranks_per_node": group.ranks_per_node,
             "plane": _plane_size(group),
+            "fills_sockets": uses_gpus and not has_distribution,
+            "binds_ranks": uses_gpus and not has_binding,
             "cores_per_rank": group.cores_per_rank,
             "whole_cores": not any(
-                option.startswith(SMT_OPTIONS)
-                for option in (*spec.options, *submission.machine.launcher)
+                option.startswith(SMT_OPTIONS) for option in (*spec.options, *launcher)
             ),
             "whole_memory": False,
             "array": group.jobs,
@@ -164,7 +199,7 @@ def _plane_size(group: TrialGroup) -> int:
     if not group.needs_full_nodes:
         return 0
     for option in cast(SlurmSpec, group.batch).options:
-        if option.startswith(("--di", "-m")):
+        if option.startswith(DISTRIBUTION_OPTIONS):
             raise ConfigError(
                 f"slurm.options contains {option}, but the job of {group.ranks} ranks "
                 f"needs --distribution=plane={group.ranks_per_node} to keep each "

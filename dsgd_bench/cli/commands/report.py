@@ -3,6 +3,7 @@
 import argparse
 from contextlib import nullcontext
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from dsgd_bench.cli.arguments import (
     Subparsers,
@@ -13,6 +14,9 @@ from dsgd_bench.cli.output_options import OutputMode, add_output_options
 from dsgd_bench.cli.study_options import add_report_options
 from dsgd_bench.cli.study_outcome import print_machine_readable
 from dsgd_bench.io import printing
+
+if TYPE_CHECKING:
+    from dsgd_bench.report.report import Report
 
 VECTOR_FORMATS = ("pdf", "pgf", "svg")
 
@@ -77,6 +81,8 @@ def execute(arguments: argparse.Namespace) -> int:
             for study in study_report.studies:
                 simulate_missing(study.selected, is_requested=True)
             study_report = read_report(*arguments.results, settings=settings)
+        elif _simulate_for_gpu_jobs(study_report):
+            study_report = read_report(*arguments.results, settings=settings)
     study_status = study_report.status()
     output = OutputMode.choose(arguments)
     print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)
@@ -94,3 +100,14 @@ def execute(arguments: argparse.Namespace) -> int:
     if output.fom:
         printing.print_lines([study_status.sentinel(is_written=written.complete)])
     return 0 if written.complete else FAILED
+
+
+def _simulate_for_gpu_jobs(study_report: "Report") -> bool:
+    """Simulate the seeds that jobs on GPUs have left; return whether there were any."""
+    has_simulated = False
+    for answer in (study.selected for study in study_report.studies):
+        if any(x.trial.factors.get("compute.device") == "cuda" for x in answer.rows):
+            from dsgd_bench.api.simulated_seeds import simulate_deferred
+
+            has_simulated |= simulate_deferred(answer)
+    return has_simulated

@@ -25,6 +25,7 @@ ABORT_LINES = (
 
 CRASH_LINES = (
     *ABORT_LINES,
+    r"Abort\(-?\d+\): Fatal error in [^,\n]*",
     r"Caught signal \d+ \([^:)]*",
     r"Fatal Python error: .*",
     r"Detected \d+ oom.kill event",
@@ -34,6 +35,17 @@ CRASH_LINES = (
     r"task \d+: (Segmentation fault|Aborted|Bus error|Killed)",
 )
 """Lines on a rank's death, with causes before the launchers' reports of the effect."""
+
+EPILOGUE = re.compile(
+    r"^\W*$|^Try .*--help|\btasks? [\d,-]+: |Terminating|Terminated|CANCELLED|^=  "
+)
+"""Lines with which launchers end a failed step, whatever its cause."""
+
+
+def find_last_message(output: str) -> str:
+    """Return the last line that is not of a launcher's `EPILOGUE`, or ``""``."""
+    lines = [line for line in output.splitlines() if not EPILOGUE.search(line)]
+    return printable(lines[-1].strip()[:MAX_CHARACTERS]) if lines else ""
 
 
 def find_abort(output: str) -> str:

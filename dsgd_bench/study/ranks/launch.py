@@ -13,11 +13,12 @@ import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from itertools import pairwise
 from pathlib import Path
 
 from dsgd_bench.batch import job_env
 from dsgd_bench.batch.slurm import step
-from dsgd_bench.errors import LaunchError
+from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, missing_mpi, provenance
 from dsgd_bench.host.environment import THREAD_VARIABLES, selects_libfabric
 from dsgd_bench.spec.machine import UNSET, Machine
@@ -57,6 +58,14 @@ this setting.
 Without RDMA, MPICH 5.0.2 prefers libfabric's provider ``sockets``, with which
 ``MPI_Init`` intermittently hangs. Excluding it selects ``tcp``.
 """
+
+PLUGIN_VARIABLE = "SLURM_MPI_TYPE"
+"""The variable that selects the MPI plugin of an ``srun`` without ``--mpi``."""
+
+PMIX_MISMATCH = (
+    "the launcher does not match the MPI library: this MPICH cannot start under PMIx, "
+    "so give srun --mpi=pmi2 in the machine file's launcher"
+)
 
 LIBFABRIC_VARIABLES = {"UCX_MEM_EVENTS": "n"}
 """Settings for MPICH over libfabric, which must be in place when the library loads.
@@ -182,7 +191,8 @@ def launcher_environment(
         launcher[0],
     )
     defaults: dict[str, str] = {}
-    if "--mpi=pmi2" in launcher:
+    if find_srun_plugin(machine, inherited) == "pmi2":
+        defaults |= {} if "--mpi=pmi2" in launcher else {PLUGIN_VARIABLE: "pmi2"}
         wheel_mpiexec = str(Path(python).parent / "mpiexec")
         defaults |= WHEEL_PMI2_VARIABLES if mpi_family(wheel_mpiexec) == "mpich" else {}
     if mpi_family(executable) == "openmpi":
@@ -202,6 +212,42 @@ def launcher_environment(
     encoding = {"PYTHONIOENCODING": "utf-8"}  # in which the ranks' output is read
     variables = {**defaults, **inherited, **threads, **encoding, **env}
     return {name: x for name, x in variables.items() if env.get(name) != UNSET}
+
+
+def find_srun_plugin(machine: Machine, inherited: Mapping[str, str]) -> str:
+    """Return the MPI plugin of the launcher; "" for the site's default, or no srun.
+
+    The MPICH wheel starts only under PMI2, so it gets that unless one is named.
+    """
+    for word, following in pairwise((*machine.launcher, "")):
+        if word.partition("=")[0] == "--mpi":
+            return word.partition("=")[2] or following
+    if Path(machine.launcher[0]).name != "srun":
+        return ""
+    named = {**inherited, **machine.default_env}.get(PLUGIN_VARIABLE)
+    return named or ("pmi2" if _loads_mpich_wheel(machine, inherited) else "")
+
+
+def _loads_mpich_wheel(machine: Machine, inherited: Mapping[str, str]) -> bool:
+    from dsgd_bench.host import mpi_bugs  # ranks do not need it
+
+    preamble = machine.batch.preamble if machine.batch else ()
+    if any("MPI4PY_LIBMPI" in text for text in (*inherited, *machine.env, *preamble)):
+        return False
+    wheel = mpi_bugs.installed_wheel()
+    return wheel is not None and wheel[0] == "mpich"
+
+
+def check_srun_plugin(machine: Machine) -> None:
+    """Raise a `ConfigError` if the launcher would start the MPICH wheel under PMIx."""
+    has_pmix = any(
+        word.removeprefix("--mpi=").startswith("pmix") for word in machine.launcher
+    )
+    if has_pmix and _loads_mpich_wheel(machine, os.environ):
+        raise ConfigError(
+            f"{PMIX_MISMATCH}; for the site's MPI, uninstall the wheel mpich, or set "
+            "MPI4PY_LIBMPI to that library"
+        )
 
 
 def ucx_variables(variables: Mapping[str, str]) -> dict[str, str]:

@@ -47,8 +47,9 @@ def identify_series(
 
     Repeats never share them, so that their spread includes that between launches. The
     many short runs of a pilot, of probes and of a race, for which `is_planned` is true,
-    do so also in a batch job.
+    do so also in a batch job. There, the sweep's trainings join them.
     """
+    is_planned |= trains_in_job(trial, machine)
     is_custom = launch.has_custom_launcher(machine)
     if is_planned:
         is_custom &= not _is_plain_srun(machine)
@@ -63,6 +64,12 @@ def identify_series(
     if trial.benchmark is not None:
         return None  # its order and conditions are the same in every release
     return _identify_block(trial)
+
+
+def trains_in_job(trial: Trial, machine: Machine) -> bool:
+    """Return whether a trial is a sweep's in a batch job, whose launches are costly."""
+    is_in_job = machine.slurm or job_env.job_variables().job
+    return bool(trial.origins and is_in_job)
 
 
 def _is_plain_srun(machine: Machine) -> bool:
@@ -82,7 +89,10 @@ def order_in_series(jobs: Sequence[Job]) -> list[Job]:
         return list(jobs)
     blocks: dict[Hashable, list[Job]] = {}
     for job in jobs:
-        blocks.setdefault(_identify_block(job.trial), []).append(job)
+        block = _identify_block(job.trial)
+        if trains_in_job(job.trial, job.machine):
+            block = identify_series(job.trial, job.machine) or block
+        blocks.setdefault(block, []).append(job)
     return [job for block in blocks.values() for job in block]
 
 

@@ -15,6 +15,7 @@ from dsgd_bench.batch.slurm import step
 from dsgd_bench.host import environment, open_files, shared_memory
 from dsgd_bench.io import printing
 from dsgd_bench.spec.machine import Machine
+from dsgd_bench.study.ranks import launch
 
 REMOVE_SCRIPT = (
     "for left in /dev/shm/mpich_shm_*; do "
@@ -41,7 +42,7 @@ def cleanup_command(machine: Machine, variables: Mapping[str, str]) -> list[str]
     """
     job = job_env.job_variables(variables)
     restarts = environment.read_integer(job.restarts, variables)
-    if not restarts or "--mpi=pmi2" not in machine.launcher:
+    if not restarts or launch.find_srun_plugin(machine, variables) != "pmi2":
         return []
     nodes = environment.read_integer(job.nodes, variables) or 1
     one_task_per_node = [f"--nodes={nodes}", f"--ntasks={nodes}", "--ntasks-per-node=1"]

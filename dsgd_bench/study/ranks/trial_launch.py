@@ -28,6 +28,7 @@ from dsgd_bench.study.outcomes import (
 )
 from dsgd_bench.study.ranks import (
     crash_output,
+    launch,
     rank_process,
     shared_folder,
     stopping,
@@ -141,13 +142,18 @@ def _explain_exit_status(status: int, trial: Trial, folder: TrialFolder) -> str:
         if warning := capacity.shared_memory_warning(trial.mpi_ranks, model_bytes):
             return f"{reason}: {warning}"
     output = _read_log(folder)
+    if "unsupported PMI version PMIx" in output:
+        return launch.PMIX_MISMATCH
     if crash_output.TIMEOUT_HEADER in output:
         return reason + (
             f": a rank hung in native code, see its stack trace in {folder.log}; if "
             "the trial never started, the ranks could not connect to each other: run "
             "dsgd-bench doctor"
         )
-    reason = ": ".join(filter(None, (reason, crash_output.find_crash(output))))
+    cause = crash_output.find_crash(output)
+    if not (cause or any(list_shards(folder.path))):  # the ranks have not begun
+        cause = crash_output.find_last_message(output)
+    reason = ": ".join(filter(None, (reason, cause)))
     return crash_notice.explain_crash(reason, output)
 
 

@@ -17,7 +17,7 @@ from msgspec import Struct, structs
 
 from dsgd_bench.batch import script
 from dsgd_bench.batch.groups import PlanWork, Submission, TrialGroup
-from dsgd_bench.batch.slurm.script import assign_cores
+from dsgd_bench.batch.slurm.script import assign_resources
 from dsgd_bench.config import inputs, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
@@ -126,7 +126,7 @@ def build_group(
     # Unlike msgspec, the module json keeps a setting of infinity.
     text = json.dumps(msgspec.to_builtins(stored, enc_hook=str, str_keys=True))
     work = PlanWork(request.task, request.study.trials, text)
-    return assign_cores(
+    return assign_resources(
         submission, TrialGroup(tuple(trials), seconds, batch, plan=work)
     )
 

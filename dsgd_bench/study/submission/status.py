@@ -28,7 +28,7 @@ from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import lock, running_commands
 from dsgd_bench.study.reuse import adoption, review
 from dsgd_bench.study.standard import rounds
-from dsgd_bench.study.submission import submit
+from dsgd_bench.study.submission import failure_causes, submit
 from dsgd_bench.trace import checkpoint, pending, trials, user_loop
 from dsgd_bench.trace.progress import LatestEpoch
 from dsgd_bench.trace.reader import open_trace, read_fabric
@@ -181,7 +181,8 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
         else _index_stored_trials(folder, job_records)
     )
     stage_runs = _count_stage_runs(folder)
-    if not (index or job_records or stage_runs):
+    has_stages = stage_runs or any(failure_causes.describe_failed_stages(folder))
+    if not (index or job_records or has_stages):
         below = trials.find(folder)
         example = below[0].path.parent if below else "results/smoke"
         fault = "is above the studies" if below else "contains no trials and no jobs"
@@ -206,6 +207,7 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     if has_plan_job or (stage_runs and not index):
         status.notes += (_describe_plan_progress(status, stage_runs),)
     status.notes += tuple(_explain_job_states(status))
+    status.notes += tuple(_explain_failures(status, list(job_records)))
     status.notes += tuple(_describe_pilot_progress(status, index))
     if not any(states.is_active(state) for _, state in status.jobs):
         _add_due_confirmations(status, index)
@@ -305,6 +307,31 @@ def _explain_job_states(status: StatusSummary) -> Iterator[str]:
             system = registry.SYSTEMS[record.system]
             if reason := system.explain_state(record, state):
                 yield f"job {record.job} ({state}): {reason}"
+
+
+def _explain_failures(
+    status: StatusSummary, job_folders: Sequence[Path]
+) -> Iterator[str]:
+    """Yield why runs of a plan have failed, or else jobs without a failed trial."""
+    failed_stages = list(failure_causes.describe_failed_stages(status.folder))
+    yield from failed_stages
+    if failed_stages or status.reasons:
+        return
+    finished_sizes = {
+        pending.read_ranks(description)
+        for description, state in status.trials.values()
+        if state == "finished"
+    }
+    latest = {(x.ranks, x.nodes): k for k, (x, _) in enumerate(status.jobs)}
+    for index in latest.values():
+        record, state = status.jobs[index]
+        has_nothing = record.ranks not in finished_sizes
+        is_open = has_nothing or status.count_finished(index) < len(record.trials)
+        has_failed = state == "failed" or (state == states.GONE and has_nothing)
+        if not (is_open and has_failed):
+            continue
+        if error := failure_causes.read_last_error(job_folders[index]):
+            yield f"job {record.job} ({state}): {error}"
 
 
 def _add_due_confirmations(status: StatusSummary, index: "TrialIndex") -> None:

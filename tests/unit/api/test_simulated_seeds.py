@@ -92,6 +92,16 @@ def test_a_long_simulation_is_left_to_the_printed_command(
     assert read_winner()["estimated_speedup"] > 1
 
 
+def test_deferred_seeds_are_simulated_once(monkeypatch):
+    with monkeypatch.context() as in_job:
+        in_job.setattr(simulated_seeds, "MAX_SECONDS", 0.0)
+        assert dispatch.main(COMMAND) == 0
+    for is_due in True, False:
+        (study,) = read_report(FOLDER).studies
+        assert simulated_seeds.simulate_deferred(study.selected) == is_due
+    assert study.verdicts[-1].estimate.speedup > 1
+
+
 def test_the_api_simulates_the_seeds_and_replaces_a_damaged_record():
     for folder in FOLDER.glob("*/READY"):
         TrialFolder(folder.parent).seeds.write_text('{"epochs": [0]')

@@ -15,7 +15,7 @@ from dsgd_bench.batch.groups import Submission
 from dsgd_bench.cli import dispatch
 from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.spec.batch import SlurmSpec
+from dsgd_bench.spec.batch import parse_time_limit
 from tests.support.processes.slurm_jobs import (
     MACHINE,
     STUDY,
@@ -230,7 +230,7 @@ def test_missing_template_error_lists_the_available_ones(submit_folder):
     [("90", 5400), ("00:01:30", 90), ("2-03:00:00", 183600), ("100:00:00", 360000)],
 )
 def test_parses_time_limits_as_slurm_does(time_, seconds):
-    assert SlurmSpec(template="x", time=time_, ranks_per_node=1).seconds == seconds
+    assert parse_time_limit(time_) == seconds
 
 
 @pytest.mark.parametrize("time_", ["90:00", "1:60:00", "1h", "0", "-1", "1-12"])

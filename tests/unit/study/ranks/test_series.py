@@ -12,6 +12,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ProblemSpec
 from dsgd_bench.study.ranks.series import Assignment, identify_series, order_in_series
 from dsgd_bench.study.runner import build_jobs
+from dsgd_bench.sweep.probes import build_probe
 
 SWEEP = {
     "study": {"ranks": [1, 2, 3], "repeats": 2, "budget": {"steps": 1}},
@@ -80,6 +81,16 @@ def test_the_runs_of_a_plan_share_a_step(option, is_shared, jobs, monkeypatch):
     monkeypatch.setenv("SLURM_JOB_ID", "7")
     machine = Machine(launcher=("srun", option, "-n", "{ranks}"))
     assert bool(identify_series(jobs[0].trial, machine, is_planned=True)) == is_shared
+
+
+def test_the_trainings_of_a_sweep_join_its_probes_in_a_job(monkeypatch):
+    changes = "study.ranks=2", "study.repeats=2"
+    machine = Machine(launcher=("srun", "--mpi=pmi2", "-n", "{ranks}"))
+    trials = read_study("sweep", changes).trials
+    probes = identify_series(build_probe(trials[0]), machine, is_planned=True)
+    assert {identify_series(trial, machine) for trial in trials} == {None}
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    assert {identify_series(trial, machine) for trial in trials} == {probes}
 
 
 def test_any_path_fits_in_one_line():

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from dsgd_bench.batch.slurm.options import find_value, remove_dependencies
+from dsgd_bench.batch.slurm.options import find_value, split_dependency
 from dsgd_bench.batch.slurm.partitions import SlurmCluster
 from dsgd_bench.cli import dispatch
 from dsgd_bench.plugins import loader
@@ -110,7 +110,8 @@ def test_a_smaller_size_waits_for_the_largest_one(slurm, capsys):
         assert slurm.submit("--set=study.ranks=1,2,4") == 0
     assert "the sweep on 4 ranks is in the job 101" in capsys.readouterr().out
     assert [record.ranks for record in slurm.records().values()] == [4, 2, 1]
-    assert read_dependencies(slurm) == ["afterok:7", "afterok:101", "afterok:101"]
+    smallest = "afterok:101,afterany:102"
+    assert read_dependencies(slurm) == ["afterok:7", "afterok:101", smallest]
 
 
 def test_a_job_starts_no_run_that_exceeds_it(slurm, capsys):
@@ -270,7 +271,8 @@ def test_each_size_is_awaited_until_its_own_job_answers(slurm):
 )
 def test_a_template_loses_its_dependency_in_any_spelling(written):
     script = f"#SBATCH {written}\n#SBATCH {written} --deadline=noon\nrun -d 1\n"
-    assert remove_dependencies(script) == "#SBATCH --deadline=noon\nrun -d 1\n"
+    rest = "#SBATCH --deadline=noon\nrun -d 1\n"
+    assert split_dependency(script) == (rest, "after:7")
 
 
 @pytest.mark.parametrize("name", [PROBES, SEARCHES])
