@@ -157,7 +157,7 @@ class ReplicaBase(CollectiveResource):
         if sample is not None and self.HAS_LOCKS and not on_gpu(self._local):
             self._checksums = ReplicaChecksums(fabric, self._local, sample)
         # the scratch buffer of each block, by pipeline depth
-        self._parts = parts = self._split_for_transfer()
+        self._fetched_parts = parts = self._split_for_transfer()
         max_depth = min(PIPELINE_DEPTH, len(parts))
         scratch = [] if on_gpu(self._local) else [self._scratch]
         while len(scratch) < max_depth:

@@ -55,7 +55,10 @@ class SixteenBitReplicas(Replicas):
         super().__init__(fabric, x, update, state)
         self._remainder = np.full_like(self._local, 0, x.dtype)  # beside the window
         self._format = SixteenBitFormat(fabric.format.name, self._remainder)
-        self._model, self._segments = x, _allocate_segments(self._local, self._parts)
+        self._model, self._segments = (
+            x,
+            _allocate_segments(self._local, self._fetched_parts),
+        )
         # The simulator's cost model times the CPU's work itself.
         is_timed = fabric.kind != "virtual" and fabric.window_bus(x)
         self._on_host = self._ledger.time_staging() if is_timed else nullcontext()

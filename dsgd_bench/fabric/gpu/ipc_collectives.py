@@ -119,9 +119,12 @@ class IpcCollectives:
             return self._slot(rank, owner, chunks[owner].size, own.dtype)
 
         rank, own = self._rank, chunks[self._rank]
-        write, read, add = cuda.start_copy, cuda.start_copy, _add_exactly
+        codec: tuple[Callable[..., None], ...]
         if form:
-            write, read, add = form.encode, form.decode, form.add
+            codec = form.encode, form.decode, form.add
+        else:
+            codec = cuda.start_copy, cuda.start_copy, _add_exactly
+        write, read, add = codec
         for owner in self._others:
             write(chunks[owner], slot(rank, owner))
         self._meet()

@@ -21,8 +21,6 @@ from dsgd_bench.arrays import cuda, memory, on_gpu
 from dsgd_bench.errors import FabricError
 
 if TYPE_CHECKING:
-    from mpi4py import MPI
-
     from dsgd_bench.fabric.mpi.fabric import MpiFabric
 
 NOTICE = struct.Struct("3q128p")
@@ -34,7 +32,7 @@ class _Buffer:
     number: int
     allocation: memory.IpcVector
     is_held: bool = False  # by a channel, which may send it to further ranks
-    acknowledgments: "list[MPI.Request]" = field(default_factory=list)
+    acknowledgments: list[Any] = field(default_factory=list)  # MPI requests
 
 
 class MessageBuffers:

@@ -4,9 +4,6 @@ import math
 import threading
 from collections.abc import Callable
 
-import numpy as np
-from numpy.typing import NDArray
-
 from dsgd_bench import arrays
 from dsgd_bench.arrays import HOST, Array, Device
 from dsgd_bench.errors import AlgorithmError
@@ -139,7 +136,7 @@ class Segment:
             self.global_steps += 1
             self._update_epochs()
 
-    def drain(self, device: Device = HOST) -> dict[str, NDArray[np.generic]]:
+    def drain(self, device: Device = HOST) -> dict[str, Array]:
         """Close the algorithm and return copies of its state on `device`; collective.
 
         A step that still waits for its gradient is abandoned.
@@ -159,9 +156,7 @@ class Segment:
         self._worker.state.saved = {}  # it refers to the same arrays
         # Copying a view of the fabric's memory frees nothing, so those come last.
         names = sorted(kept, key=lambda name: kept[name].base is not None)
-        state: dict[str, NDArray[np.generic]] = {
-            name: copy_vector(kept.pop(name), device) for name in names
-        }
+        state = {name: copy_vector(kept.pop(name), device) for name in names}
         self._worker.fabric.reclaim()
         if self._is_weighted:
             self.weight = read_weight(state)
