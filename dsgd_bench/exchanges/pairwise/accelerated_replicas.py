@@ -72,7 +72,7 @@ class AcceleratedReplicas(Replicas):
         memory, size, self._pairs = self._models.memory, x.size, []
         # full size: each block is the source of a put, and is in use until the flush
         remote_momentum, self._momentum_blocks = prefaulted_like(self._local), []
-        for part in blocks(self._local):
+        for part in self._fetched_parts:
             momentum_part = slice(size + part.start, size + part.stop)
             self._pairs.append(
                 (part, momentum_part, (memory[part], memory[momentum_part]))

@@ -119,12 +119,9 @@ class IpcCollectives:
             return self._slot(rank, owner, chunks[owner].size, own.dtype)
 
         rank, own = self._rank, chunks[self._rank]
-        codec: tuple[Callable[..., None], ...]
-        if form:
-            codec = form.encode, form.decode, form.add
-        else:
-            codec = cuda.start_copy, cuda.start_copy, _add_exactly
-        write, read, add = codec
+        write: Callable[..., None] = form.encode if form else cuda.start_copy
+        read: Callable[..., None] = form.decode if form else cuda.start_copy
+        add: Callable[..., None] = form.add if form else _add_exactly
         for owner in self._others:
             write(chunks[owner], slot(rank, owner))
         self._meet()

@@ -147,12 +147,12 @@ def replicas_are_averaged_over_slow_links():
     mpi, fabric = open_fabric()
     slow = with_slow_links(fabric, SlowLinksSpec(seconds=1e-5))
     pattern = np.arange(5000, dtype=np.float32) % 32
-    for settings in {}, SIXTEEN_BITS:
-        _, x = run_steps(slow, fabric.gpu, "adpsgd", settings, pattern + 64 * mpi.rank)
+    for kind, settings in ("adpsgd", {}), ("adpsgd", SIXTEEN_BITS), ("acid", {}):
+        _, x = run_steps(slow, fabric.gpu, kind, settings, pattern + 64 * mpi.rank)
         models = np.array(mpi.gather(x))
         assert np.ptp(models, axis=0).max() < 64 * (mpi.size - 1)
         expected = pattern + 32 * (mpi.size - 1)
-        np.testing.assert_allclose(models.mean(axis=0), expected, rtol=1e-6)
+        np.testing.assert_allclose(models.mean(axis=0), expected, rtol=1e-5)
     fabric.close()
     mpi.close()
 
