@@ -83,6 +83,11 @@ class BatchSpec(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     restarts: NonNegativeInt = 0
     preamble: tuple[ShellLine, ...] = ()
 
+    @property
+    def seconds(self) -> int | None:
+        """The time limit in seconds; None if each job derives its own."""
+        return parse_time_limit(self.time) if self.time else None
+
 
 class LocalSpec(BatchSpec, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Job settings for the local queue, where a job gets the whole computer."""

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.study.ranks.series import REUSED_LINE
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.test_submit import LAUNCHER, machine
@@ -63,7 +64,7 @@ def test_the_jobs_of_all_node_counts_end_in_one_table(slurm):
     assert SUBMIT[:4] == ["submit", "sweep", "--machine", "cluster.toml"]
     assert len(submit(slurm, *SUBMIT[4:], *as_options(changes))) == 2
     wait_until(lambda: not slurm.jobs(), JOB_SECONDS, slurm.printed)
-    logs = [trace.with_name("log") for trace in slurm.folder.rglob("trace.h5")]
+    logs = [TrialFolder(x.parent).log for x in slurm.folder.rglob("trace.h5")]
     assert sum(REUSED_LINE not in log.read_text() for log in logs) == 2 < len(logs)
     assert "finished" in slurm.dsgd_bench(*STATUS).stdout
     slurm.dsgd_bench(*REPORT)
@@ -99,5 +100,5 @@ def test_requested_gpus_train_the_probed_forms_after_a_requeue(slurm, emulated_g
     (path,) = slurm.folder.glob("results/short/*/trace.h5")
     probes = list(slurm.folder.glob("results/short/_probes/*/trace.h5"))
     assert len(probes) > 1
-    assert REUSED_LINE in path.with_name("log").read_text()
+    assert REUSED_LINE in TrialFolder(path.parent).log.read_text()
     assert {open_trace(x).trial.compute.device for x in (path, *probes)} == {"cuda"}
