@@ -290,6 +290,8 @@ class ProblemExtras:
         Whether a workload fails on other batch sizes than the user's, such as odd ones.
     has_sparse_gradients : bool
         Whether the user's own script gets a gradient as a sparse tensor.
+    skips_validation : bool
+        Whether a PyTorch problem's evaluations leave out the validation set.
     sample_seed : int
         Seed of the evaluated subsample; see `registry.make_for`.
     workload_settings : WorkloadSettings
@@ -305,6 +307,7 @@ class ProblemExtras:
     can_stack_seeds = False
     can_run = True
     needs_full_batches = has_sparse_gradients = False
+    skips_validation = False
     sample_seed = 0
     workload_settings = WorkloadSettings()
 

@@ -31,6 +31,7 @@ from dsgd_bench.study.submission import gpu_estimate
 from dsgd_bench.trial.scoring.evaluation_limits import (
     PASSES_PER_GRADIENT,
     count_evaluated,
+    searches_without_validation,
 )
 
 TIMED_CALLS, TIMING_SECONDS = 5, 0.1
@@ -319,12 +320,17 @@ def _count_points(cost: plan.TrialCost) -> tuple[int, int]:
 
 
 def count_evaluations(cost: plan.TrialCost, *, is_search: bool = False) -> float:
-    """Return the number of models that all ranks of a trial evaluate."""
+    """Return the evaluations of all ranks; one without validation is a fraction."""
     trial, limits = cost.trial, cost.evaluation
-    points, bisections = _count_points(cost)
+    points, searched = _count_points(cost)
+    bisections = float(searched)
+    if searches_without_validation(trial):
+        sample = trial.measure.sample or math.inf
+        trained = min(cost.samples, sample)
+        bisections *= trained / (trained + min(cost.held or 0, sample))
     if "identical" in ALGORITHMS[trial.algorithm.kind].traits:
         return points + bisections
-    local_points = 0 if is_search else min(points, limits.local_points)
+    local_points = 0.0 if is_search else min(points, limits.local_points)
     workers = min(trial.ranks, limits.workers) if trial.network else trial.ranks
     local_points += bisections * limits.local_share
     return points + bisections + workers * local_points

@@ -570,7 +570,7 @@ class TorchProblem(ProblemExtras):
         task, held_out = self._task, Score()
         with self._evaluating(x, team):
             trained = self._score(x, training, team, validation=False)
-            if task.validation is not None:
+            if task.validation is not None and not self.skips_validation:
                 held_out = self._score(x, validation, team, validation=True)
         is_accuracy = self.metric == ACCURACY and 0 <= held_out.metric <= 1
         return Evaluation(

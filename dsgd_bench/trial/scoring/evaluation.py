@@ -24,14 +24,17 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays import Array, copy, on_gpu
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.problems import Evaluation, Problem
-from dsgd_bench.problems.base import metric_of
+from dsgd_bench.problems.base import extras_of, metric_of
 from dsgd_bench.spec.target_margins import average_margins, local_margins
 from dsgd_bench.spec.trial import MeasureSpec, Trial
 from dsgd_bench.trace import grid
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import EvaluationLog
 from dsgd_bench.trace.time_to_target import median_worker
-from dsgd_bench.trial.scoring.evaluation_limits import EvaluationLimits
+from dsgd_bench.trial.scoring.evaluation_limits import (
+    EvaluationLimits,
+    searches_without_validation,
+)
 from dsgd_bench.trial.scoring.outdated_copies import current_copies, shares_replicas
 from dsgd_bench.trial.scoring.snapshots import Snapshots
 from dsgd_bench.trial.scoring.target_search import EvaluationPoint, TargetSearch
@@ -107,6 +110,8 @@ class EvaluationSettings(Struct, frozen=True):
     only_batch : int
         If not 0, a model's loss is that of one batch of this size, which shows whether
         the model is finite at the cost of one gradient.
+    validates_search : bool
+        Whether the points that only locate the target get the validation set too.
     segments : Segments, optional
         The members over time, if the workers re-formed. Only the living are evaluated.
     log : EvaluationLog, optional
@@ -129,6 +134,7 @@ class EvaluationSettings(Struct, frozen=True):
     saver: "ModelSaver | None" = None
     shared_replicas: bool = False
     only_batch: int = 0
+    validates_search: bool = True
     segments: "Segments | None" = None
     log: EvaluationLog | None = None
     check_stop: Callable[[], None] | None = None
@@ -148,6 +154,7 @@ class EvaluationSettings(Struct, frozen=True):
             all_reduce_seconds=float(np.nan_to_num(all_reduce_seconds)),
             shared_replicas=shares_replicas(algorithm),
             only_batch=0 if trial.trains else trial.rank_batch,
+            validates_search=not searches_without_validation(trial),
         )
 
 
@@ -215,6 +222,8 @@ def evaluate(
     curve, with_workers = _curve_points(points, settings)
     evaluator.average_margins(curve)
     evaluator.worker_margins(with_workers)
+    if not settings.validates_search:  # this is the problem's last use in the trial
+        extras_of(problem).skips_validation = True
     if settings.measure.has_target:
         search = TargetSearch(
             evaluator,

@@ -9,7 +9,7 @@ import math
 from msgspec import Struct
 
 from dsgd_bench.problems.base import Problem, Validated, extras_of
-from dsgd_bench.spec.trial import MeasureSpec
+from dsgd_bench.spec.trial import MeasureSpec, Trial
 
 EVALUATION_FRACTION = 0.2
 """Fraction of a trial's work allowed for evaluation; `MIN_CURVE_POINTS` overrides."""
@@ -84,6 +84,18 @@ def count_evaluated(problem: Problem, sample: int) -> int:
     """Return the training and held-out samples in an evaluation of this size."""
     trained = extras_of(problem).evaluated_samples or problem.samples
     return min(trained, sample or trained) + evaluated_held_out(problem, sample)
+
+
+def searches_without_validation(trial: Trial) -> bool:
+    """Return whether the search for a trial's target leaves out the validation set.
+
+    A race spends most of its evaluations there, and needs only their training loss.
+    The other ranks of a group evaluate on their leader's command, and cannot skip it.
+    """
+    measure = trial.measure
+    is_raced_module = measure.shared_sample and trial.problem.kind == "torch"
+    is_alone = trial.ranks_per_worker == 1 and trial.network is None
+    return is_raced_module and is_alone and measure.targets.keys() == {"loss"}
 
 
 def choose_limits(
