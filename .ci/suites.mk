@@ -63,7 +63,7 @@ suite-plain suite-mpi-core suite-numpy-ranks: SELECTION :=
 durations: install ## record which cases of the latest test runs are too expensive for .ci/run
 	$(BIN)/python -m tests.durations build/tests
 
-TRANSPORT_SUITES := gpu-aware $(if $(SAMPLE),,staged ipc without-shared-memory)
+TRANSPORT_SUITES := gpu-aware $(if $(SAMPLE),,staged ipc two-nodes two-nodes-staged without-shared-memory)
 RANK_SUITES := mpi-slow four-ranks $(if $(SAMPLE),,two-ranks) $(TRANSPORT_SUITES)
 test-slow: install ## run the other unit, algorithm, MPI and command-line tests
 	$(call suites,slow cli-slow $(RANK_SUITES))
@@ -104,6 +104,10 @@ suite-staged suite-gpu-aware: suite-%: install
 	    $(ON_DEVICE) tests/algorithms/local_steps/test_diloco.py \
 	    $(patsubst %,tests/algorithms/compressed/test_%.py,allreduce_compressed choco sgp_compressed) \
 	    $(patsubst %,tests/algorithms/servers/test_%_servers.py,parameter pipelined)
+
+suite-two-nodes suite-two-nodes-staged: suite-%: install
+	MPIR_CVAR_NUM_CLIQUES=2 DSGD_BENCH_TEST_DEVICE=stand-in:$* $(MPIEXEC) -n 4 $(PYTEST) --with-mpi \
+	    -m "core and not one_rank" $(if $(filter two-nodes,$*),-k "not delta") $(CONTRACTS)
 
 suite-ipc: install
 	DSGD_BENCH_TEST_DEVICE=$(TEST_GPU):ipc $(MPIEXEC) -n 3 $(PYTEST) --with-mpi \

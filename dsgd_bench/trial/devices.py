@@ -89,6 +89,7 @@ def with_transport(  # noqa: PLR0913
     *,
     has_collectives: bool = True,
     needs_atomics: bool = True,
+    has_step_collectives: bool = True,
 ) -> Fabric:
     """Return a fabric that can transfer vectors stored on `device`; collective.
 
@@ -104,6 +105,8 @@ def with_transport(  # noqa: PLR0913
         Whether collectives on GPU vectors are expected. If not, NCCL is not set up.
     needs_atomics : bool
         Whether vector windows may be accumulated into, which not all GPUs can do.
+    has_step_collectives : bool
+        Whether collectives on GPU vectors may run during the steps.
 
     Raises
     ------
@@ -128,6 +131,7 @@ def with_transport(  # noqa: PLR0913
         gpu.nccl_timeout,
         model_bytes,
         needs_atomics=needs_atomics,
+        has_step_collectives=has_step_collectives,
     )
 
 

@@ -19,6 +19,8 @@ POLL_SECONDS = 1e-3
 DEVICE_VARIABLE = "DSGD_BENCH_TEST_DEVICE"
 """Environment variable that selects the device and transport of the contract tests,
 such as ``stand-in:ipc``, ``stand-in:nccl`` or ``cuda:staged``. The default is the host.
+``stand-in:two-nodes`` pretends two nodes that have passed the test of GPU-aware MPI,
+and ``stand-in:two-nodes-staged`` two that have not.
 """
 
 LOOPBACK_NCCL = {
@@ -119,6 +121,15 @@ def create_device_fabric(fabric: Fabric) -> Any:
         gpu = arrays.get_device(device, fabric.rank)
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
+    if transport.startswith("two-nodes"):
+        from dsgd_bench.fabric.gpu import gpu_aware_verdict as verdicts
+
+        hosts = [f"node{rank % 2}" for rank in range(fabric.size)]
+        fabric.nodes = lambda: hosts
+        if transport == "two-nodes":
+            mock_gpu.make_gpu_aware(fabric)
+            verdicts.received = verdicts.Verdict("", "", frozenset(hosts))
+        return create_gpu_fabric(fabric, gpu, "auto", needs_atomics=False)
     if transport == "nccl":
         from tests.support.gpu import mock_nccl
 

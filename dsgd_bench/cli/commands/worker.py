@@ -33,6 +33,11 @@ def add_parser(subparsers: Subparsers) -> None:
         metavar="N",
         help="number of nodes that the launch should have (default: no check)",
     )
+    command.add_argument(
+        "--gpu-verdict",
+        metavar="WORD",
+        help="encoded result of the test of GPU-aware MPI (default: untested)",
+    )
     command.set_defaults(handler=execute)
 
 
@@ -41,6 +46,10 @@ def execute(arguments: argparse.Namespace) -> int:
     gc.disable()  # until the imports are done; see `rank_process.main`
     from dsgd_bench.study.ranks import rank_process
 
+    if arguments.gpu_verdict:
+        from dsgd_bench.fabric.gpu import gpu_aware_verdict as verdicts
+
+        verdicts.received = verdicts.Verdict.decode(arguments.gpu_verdict)
     return rank_process.main(
         arguments.job,
         arguments.probe,

@@ -1,8 +1,7 @@
 """The fabric for GPU vectors, and the selection of its transport.
 
-The transport is chosen once per run and recorded. Windows use ``staged`` or ``ipc``;
-messages use these or ``gpu-aware``, and so do collectives unless NCCL runs them (see
-`nccl_setup`).
+The transport is chosen once per run and recorded, for windows and for messages.
+Collectives take the path of messages unless NCCL runs them (see `nccl_setup`).
 
 ``staged``
     MPI only sees pinned host memory, and windows are allocated there. Vectors are
@@ -11,11 +10,10 @@ messages use these or ``gpu-aware``, and so do collectives unless NCCL runs them
     Vectors stay in GPU memory, and kernels access the other ranks' windows and buffers
     through CUDA IPC. This requires a single host.
 ``gpu-aware``
-    Messages and collectives pass device buffers directly to MPI. This is used only on
-    request, because a library may report GPU support and crash on the first buffer.
-    Windows use ``ipc`` or ``staged`` beside it, because no library supports all RMA
-    operations on GPU memory. ``MPI_Iallreduce`` is always staged: CUDA-aware Open MPI
-    reduces its buffers on the CPU and crashes.
+    MPI accesses GPU memory. A library may report that support and then crash, so this
+    needs a `gpu_aware_verdict` or, for messages, a request. Windows use IPC within a
+    host. ``MPI_Iallreduce`` is always staged: CUDA-aware Open MPI reduces its buffers
+    on the CPU and crashes.
 
 With every transport, a thread synchronizes with the GPU before its results become
 visible to others: before an MPI call, and before and after a helper's task.
@@ -39,6 +37,7 @@ from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.all_reduce_methods import PROVENANCE_KEY
 from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
 from dsgd_bench.fabric.gpu import crash_notice, ipc_fallback
+from dsgd_bench.fabric.gpu.gpu_aware_verdict import find_verdict
 from dsgd_bench.fabric.gpu.ipc_collectives import IpcCollectives
 from dsgd_bench.fabric.gpu.ipc_messages import IpcMessages, MessageBuffers
 from dsgd_bench.fabric.gpu.ipc_self_test import TEST_ELEMENTS, IpcSelfTest
@@ -65,6 +64,8 @@ if TYPE_CHECKING:
 
 GpuTransportSetting = Literal["auto", "staged", "gpu-aware", "ipc"]
 
+AWARE_WORKS = "GPU-aware MPI works"
+
 
 @dataclass(frozen=True)
 class GpuTransport:
@@ -72,10 +73,8 @@ class GpuTransport:
 
     Attributes
     ----------
-    windows : str
-        ``"staged"`` or ``"ipc"``.
-    messages : str
-        ``"staged"``, ``"ipc"`` or ``"gpu-aware"``; also for collectives without NCCL.
+    windows, messages : str
+        ``"staged"``, ``"ipc"`` or ``"gpu-aware"``.
     why : str
         Short reason for the choice.
     """
@@ -94,12 +93,14 @@ def create_gpu_fabric(  # noqa: PLR0913
     model_bytes: int = 0,
     *,
     needs_atomics: bool = True,
+    has_step_collectives: bool = True,
 ) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
     `fabric` must be an MPI fabric, because simulated ranks compute on the host. NCCL is
     prepared for a model of `model_bytes`. Unless `needs_atomics` is true, no vector
-    window may be accumulated into. The other arguments are keys of `GpuSpec`.
+    window may be accumulated into. `has_step_collectives` says whether NCCL would run
+    during the steps. The other arguments are keys of `GpuSpec`.
 
     Raises
     ------
@@ -110,6 +111,9 @@ def create_gpu_fabric(  # noqa: PLR0913
     choose = partial(choose_transport, mpi, gpu, requested, needs_atomics)
     key = "GPU transport", requested, needs_atomics
     transport = job_cache.compute_once(mpi, key, choose)
+    if requested != "staged" and len(set(mpi.nodes())) > 1:
+        is_beside_nccl = has_step_collectives and collectives != "mpi"
+        transport = _choose_between_hosts(mpi, requested, needs_atomics, is_beside_nccl)
     library, nccl = choose_collectives(mpi, gpu, collectives, nccl_timeout, model_bytes)
     gpu_fabric = GpuFabric(mpi, gpu, transport, library, nccl)
     if nccl is None and transport.messages != "ipc":
@@ -145,9 +149,28 @@ def choose_transport(
         messages="gpu-aware" if is_aware else "staged",
         why=ipc_fallback.format_reason(
             ipc_failure or "IPC works",
-            "GPU-aware MPI works" if is_aware else ipc_fallback.NOT_REQUESTED,
+            AWARE_WORKS if is_aware else ipc_fallback.NOT_REQUESTED,
         ),
     )
+
+
+def _choose_between_hosts(
+    fabric: Fabric,
+    requested: GpuTransportSetting,
+    needs_atomics: bool,
+    is_beside_nccl: bool,
+) -> GpuTransport:
+    """Return GPU-aware MPI where this launch's verdict or a request admits it."""
+    is_auto = requested == "auto"
+    verdict = find_verdict(fabric.nodes(), is_beside_nccl=is_beside_nccl and is_auto)
+    messages, windows = verdict.messages if is_auto else "", verdict.windows
+    if needs_atomics:
+        windows = windows or "the algorithm may need atomic operations on vectors"
+    paths, reasons = [], []
+    for failure in (windows, messages):
+        paths.append("staged" if failure else "gpu-aware")
+        reasons.append(ipc_fallback.BETWEEN_HOSTS + failure if failure else AWARE_WORKS)
+    return GpuTransport(paths[0], paths[1], ipc_fallback.format_reason(*reasons))
 
 
 def _reject_transport(requested: GpuTransportSetting, failure: str) -> NoReturn:
@@ -348,7 +371,7 @@ class GpuFabric(WrappedFabric):
     def vectors(self, length: int, like: NDArray[Any]) -> VectorWindow:
         if not on_gpu(like):
             return self._fabric.vectors(length, like)
-        if self.transport.windows == "ipc":
+        if self.transport.windows != "staged":
             return GpuWindow(self._fabric, length, like.dtype)
         on_host = np.empty(0, like.dtype)
         return MappedWindow(self._fabric.vectors(length, on_host), self._staging_timer)

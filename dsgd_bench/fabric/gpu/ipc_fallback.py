@@ -5,6 +5,7 @@ A trace stores only the cause, so the report, ``doctor`` and training loops shar
 
 NOT_REQUESTED = "not requested"
 SEVERAL_HOSTS = "the ranks are on several hosts"
+BETWEEN_HOSTS = f"{SEVERAL_HOSTS}, and "
 NOT_ATOMIC = "additions to a peer's GPU memory are not atomic"
 
 FAULTY_CUPY_VERSION = "14.3.0"
@@ -17,12 +18,18 @@ def format_reason(windows: str, messages: str) -> str:
     return f"windows: {windows}; messages: {messages}"
 
 
+def parse_reason(why: str) -> tuple[str, str]:
+    """Return the arguments of `format_reason`."""
+    windows, _, messages = why.removeprefix("windows: ").rpartition("; messages: ")
+    return windows, messages
+
+
 def find_failure(windows: str, why: str) -> str:
     """Return how the test of IPC failed for a `GpuTransport`; empty if it did not."""
     if windows != "staged" or not why.startswith("windows: "):
         return ""
-    cause = why.removeprefix("windows: ").rpartition("; messages: ")[0]
-    return "" if cause in (NOT_REQUESTED, SEVERAL_HOSTS) else cause
+    cause = parse_reason(why)[0]
+    return "" if cause.startswith((NOT_REQUESTED, SEVERAL_HOSTS)) else cause
 
 
 def choose_remedy(failure: str) -> str:

@@ -1,17 +1,21 @@
 """The RMA window in GPU memory, which the ranks of a host share through CUDA IPC.
 
 Transfers are GPU copies and accumulation is atomic per element; the target process is
-not involved. Control words such as locks and versions remain in MPI windows.
+not involved. If the ranks are on several hosts, the same memory is also an MPI window,
+for gets and puts between hosts. That needs a library that has passed
+`gpu_aware_self_test`. Control words such as locks and versions remain in host memory.
 """
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, cast
 
 from numpy.typing import DTypeLike, NDArray
 
 from dsgd_bench.arrays import Scratch, cuda, memory
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.fabric.base import Fabric
+from dsgd_bench.fabric.mpi.communicator import Communicator
+from dsgd_bench.fabric.mpi.device_window import DeviceWindow, as_buffer
 
 
 class GpuWindow:
@@ -49,20 +53,37 @@ class GpuWindow:
         self._mapped = {rank: peer.vector for rank, peer in self._peer_mappings.items()}
         self._mapped[fabric.rank] = self.memory
         self._scratch = Scratch(self.memory)
+        self._is_on_one_host = len(set(hosts)) == 1
+        if not self._is_on_one_host:
+            cuda.finish()
+            self._remote = DeviceWindow(cast(Communicator, fabric), self.memory)
+            self.connect = self._connect
+
+    def _connect(self, ranks: Sequence[int]) -> None:
+        if self._remote.connect:
+            self._remote.connect([rank for rank in ranks if rank not in self._mapped])
 
     def within_reach(self, rank: int) -> NDArray[Any] | None:
         """Return the vector of `rank`, for kernels to access, if it is on this host."""
         return self._mapped.get(rank)
 
     def get(self, rank: int, part: slice, out: NDArray[Any]) -> None:
-        cuda.start_copy(self._mapped[rank][part], out)
+        if rank in self._mapped:
+            cuda.start_copy(self._mapped[rank][part], out)
+        else:
+            self._remote.get(rank, part, _release_to_mpi(out))
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
+        if rank not in self._mapped:
+            return self._remote.getting(rank, part, _release_to_mpi(out))
         self.get(rank, part, out)
         return cuda.finish
 
     def put(self, values: NDArray[Any], rank: int, part: slice) -> None:
-        cuda.start_copy(values, self._mapped[rank][part])
+        if rank in self._mapped:
+            cuda.start_copy(values, self._mapped[rank][part])
+        else:
+            self._remote.put(_release_to_mpi(values), rank, part)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         self.get(rank, part, out)
@@ -70,8 +91,10 @@ class GpuWindow:
     def accumulate(self, values: NDArray[Any], rank: int, part: slice) -> None:
         accumulate(1.0, values, self._mapped[rank][part], self._scratch)
 
-    def flush(self, rank: int) -> None:  # noqa: ARG002 (one stream serves all targets)
+    def flush(self, rank: int) -> None:
         cuda.finish()
+        if rank not in self._mapped:
+            self._remote.flush(rank)
 
     def sync(self) -> None:
         cuda.finish()
@@ -80,9 +103,17 @@ class GpuWindow:
         """Unmap the other ranks' memory, then free the local memory; collective."""
         cuda.finish()
         self._fabric.barrier()
+        if not self._is_on_one_host:
+            self._remote.free()
         self._mapped.clear()
         for mapping in self._peer_mappings.values():
             mapping.close()
         self._fabric.barrier()
         self.memory = self.local = self.memory[:0].copy()
         self._allocation.close()
+
+
+def _release_to_mpi(x: NDArray[Any]) -> NDArray[Any]:
+    """Return `x` as a buffer for MPI, once no kernel of this thread uses it."""
+    cuda.finish()
+    return as_buffer(x)

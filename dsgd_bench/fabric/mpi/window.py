@@ -112,7 +112,7 @@ class MpiWindow:
                 "(MPI_WIN_SEPARATE): one-sided averaging needs MPI_WIN_UNIFIED"
             )
         self.memory: NDArray[Any] = np.asarray(self._win.tomemory()).view(dtype)
-        self.memory[:] = 0
+        self._clear()
         lengths = np.zeros(fabric.size, np.int64)
         fabric.wait(fabric.comm.Iallgather(np.array([length], np.int64), lengths))
         self._mapped = {
@@ -135,6 +135,9 @@ class MpiWindow:
         self.connect = self._connect if spans_nodes or has_pages else None
         fabric.barrier()
         self._win.Lock_all(MPI.MODE_NOCHECK)
+
+    def _clear(self) -> None:
+        self.memory[:] = 0
 
     def _connect(self, ranks: Sequence[int]) -> None:
         """Make this thread's connections to `ranks`, by reading one element of each.

@@ -6,6 +6,7 @@ from contextlib import ExitStack, suppress
 from typing import NamedTuple, Self
 
 from dsgd_bench.errors import HangError
+from dsgd_bench.fabric.gpu.gpu_aware_verdict import Verdict
 from dsgd_bench.host import processes
 from dsgd_bench.host.processes import LineCallback, RunningCommand
 from dsgd_bench.io.trial_folder import TrialFolder, TrialOutcome
@@ -13,6 +14,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import allocation
 from dsgd_bench.study.ranks import launch, series, shared_folder
+from dsgd_bench.study.ranks.gpu_aware_launch import find_verdict
 from dsgd_bench.study.ranks.series import Assignment, identify_series
 from dsgd_bench.study.ranks.watchdog import HeartbeatMonitor
 
@@ -83,7 +85,10 @@ class RankLauncher:
             cleanup.push(self._launch)
             command = self._reuse(job, folder, probe)
             if command is None:
-                command = self._start(job, folder, probe, is_series=has_successor)
+                verdict = find_verdict(job.trial, job.machine, open_trials, folder.path)
+                command = self._start(
+                    job, folder, probe, verdict, is_series=has_successor
+                )
             elif not has_successor:
                 command.send_line("")
             monitor = _create_monitor(job, folder)
@@ -95,7 +100,13 @@ class RankLauncher:
             return command.wait()
 
     def _start(
-        self, job: Job, folder: TrialFolder, probe: str, *, is_series: bool
+        self,
+        job: Job,
+        folder: TrialFolder,
+        probe: str,
+        verdict: Verdict | None,
+        *,
+        is_series: bool,
     ) -> RunningCommand:
         ranks, machine = job.trial.mpi_ranks, job.machine.with_env(job.trial.env)
         placement = allocation.placement_options(job.trial, machine)
@@ -104,6 +115,8 @@ class RankLauncher:
         )
         nodes = allocation.count_planned_nodes(job.trial, machine)
         command[-1:-1] = [f"--planned-nodes={nodes}", "--probe", probe]
+        if verdict:
+            command.insert(-1, f"--gpu-verdict={verdict.encode()}")
         if is_series:
             command.insert(-1, "--series")
         environment = launch.launcher_environment(ranks, machine, sys.executable)

@@ -1,0 +1,160 @@
+"""The self-test of GPU-aware MPI between nodes: its data, and its rate against staging.
+
+An MPI library that cannot access GPU memory crashes or hangs in it, so it must have its
+own launch. Each rank sends to a rank on the next host.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import closing
+
+import numpy as np
+
+from dsgd_bench import arrays
+from dsgd_bench.arrays import Array
+from dsgd_bench.arrays.cuda import Gpu
+from dsgd_bench.fabric.base import VectorWindow
+from dsgd_bench.fabric.gpu.fabric import GpuFabric, GpuTransport
+from dsgd_bench.fabric.gpu.ipc_self_test import IpcSelfTest
+from dsgd_bench.fabric.mpi.fabric import MpiFabric
+
+LENGTHS = (1, 1001, 2**18 + 1, 2**24)
+"""Elements of the test vectors, because a library chooses its protocol by size."""
+
+REPETITIONS = 3
+
+IDLE_SECONDS = 0.5
+"""Time for which the target of a timed transfer calls no MPI, as during a gradient."""
+
+WRONG_DATA = "GPU-aware MPI delivered wrong data"
+
+
+class GpuAwareSelfTest:
+    """Collective tests that return why vectors must be staged; empty if they need not.
+
+    The ranks must be ordered by host.
+    """
+
+    def __init__(self, fabric: MpiFabric, gpu: Gpu) -> None:
+        self._fabric, self._gpu = fabric, gpu
+        self._paths = [
+            GpuFabric(fabric, gpu, GpuTransport(path, path, "test"))
+            for path in ("gpu-aware", "staged")
+        ]
+        hosts = fabric.nodes()
+        self._host = list(dict.fromkeys(hosts)).index(hosts[fabric.rank])
+        self._shift = shift = max(map(hosts.count, set(hosts)))
+        self._target = (fabric.rank + shift) % fabric.size
+        self._source = (fabric.rank - shift) % fabric.size
+        self._base = gpu.put((np.arange(LENGTHS[-1]) % 251).astype(np.float32))
+        self._round, self._is_correct = 0, True
+
+    def test_messages(self) -> str:
+        """Test sends and receives, and the collectives that replace NCCL's."""
+        direct, size, rank = self._paths[0], self._fabric.size, self._fabric.rank
+        for length in self._iterate_rounds():
+            sent = self._make_vector(length, rank)
+            received = np.zeros_like(sent)
+            for shift in (1, self._shift):  # within a host, MPI has another transport
+                self._exchange(direct, sent, received, shift)
+                self._check(received, (rank - shift) % size)
+            direct.average(sent)
+            self._check(sent, (size - 1) / 2, tolerance=0.25)
+        ranks = self._gpu.put(np.full(size, rank, np.float32))
+        for collective in (direct.all_to_all, lambda _, out: direct.all_gather(out)):
+            collective(ranks, out := ranks.copy())
+            self._is_correct &= arrays.to_host(out).tolist() == [*range(size)]
+        seconds = []
+        for fabric in self._paths:
+            self._exchange(fabric, sent, received, self._shift)
+            self._fabric.barrier()
+            started = time.perf_counter()
+            for _ in range(REPETITIONS):
+                self._exchange(fabric, sent, received, self._shift)
+            seconds.append(time.perf_counter() - started)
+        return self._conclude(seconds)
+
+    def test_windows(self) -> str:
+        """Test puts and gets, with a kernel that reads right after each."""
+        with closing(self._fabric.partition(self._host)) as node:
+            failure = IpcSelfTest(node).run()
+        if failure := max(self._fabric.gather(failure)):
+            return failure
+        self._is_correct = True
+        for _ in range(2):  # a library may mistake a new allocation for the freed one
+            window = self._paths[0].vectors(LENGTHS[-1], self._base)
+            self._check_window(window)
+            window.free()
+            self._gpu.free_unused_memory()
+        return self._conclude([self._time_window(path) for path in self._paths])
+
+    def _check_window(self, window: VectorWindow) -> None:
+        fabric, rank = self._fabric, self._fabric.rank
+        puts, first_round = fabric.words(1), self._round
+        for length in self._iterate_rounds():
+            part, sent = slice(0, length), self._make_vector(length, rank)
+            window.put(sent, self._target, part)
+            window.flush(self._target)
+            puts.add(1, self._target, 0)
+            fabric.until(lambda: puts.read(rank, 0) == self._round - first_round)
+            self._check(window.local[part], self._source)
+            np.negative(sent, out=window.local[part])
+            window.sync()
+            fabric.barrier()
+            window.getting(self._target, part, sent)()
+            self._check(-sent, self._target)
+            fabric.barrier()
+        puts.free()
+
+    def _time_window(self, fabric: GpuFabric) -> float:
+        """Return the seconds of puts and gets, which the hosts make in two turns."""
+        window = fabric.vectors(LENGTHS[-1], self._base)
+        whole, vector = slice(0, LENGTHS[-1]), self._base.copy()
+
+        def time_transfers() -> float:
+            started = time.perf_counter()
+            for _ in range(REPETITIONS):
+                window.put(vector, self._target, whole)
+                window.flush(self._target)
+                window.getting(self._target, whole, vector)()
+            return time.perf_counter() - started
+
+        seconds = time_transfers()  # the first use registers the memory
+        for turn in range(2):
+            fabric.barrier()
+            if self._host % 2 == turn:
+                seconds = time_transfers()
+            else:
+                time.sleep(IDLE_SECONDS)
+        fabric.barrier()
+        window.free()
+        return seconds
+
+    def _exchange(
+        self, fabric: GpuFabric, sent: Array, received: Array, shift: int
+    ) -> None:
+        with closing(fabric.messages()) as messages:
+            messages.receive(received, (fabric.rank - shift) % fabric.size)
+            messages.send(sent, (fabric.rank + shift) % fabric.size)
+            messages.wait()
+
+    def _iterate_rounds(self) -> Iterator[int]:
+        """Yield lengths; each round has other values, so that stale ones are wrong."""
+        for length in LENGTHS * REPETITIONS:
+            self._round += 1
+            yield length
+
+    def _make_vector(self, length: int, rank: float) -> Array:
+        return self._base[:length] + np.float32(self._round + rank)
+
+    def _check(self, vector: Array, rank: float, tolerance: float = 0.0) -> None:
+        errors = abs(vector - self._make_vector(vector.size, rank))
+        self._is_correct &= bool(np.max(errors) <= tolerance)
+
+    def _conclude(self, seconds: list[float]) -> str:
+        if not all(self._fabric.gather(self._is_correct)):
+            return WRONG_DATA
+        direct, staged = np.max(self._fabric.gather(seconds), axis=0)
+        if direct < staged:
+            return ""
+        return f"GPU-aware MPI took {direct / staged:.1f} times as long as staging"
