@@ -41,12 +41,15 @@ class Cluster:
         Bandwidth of all NICs of a node together, in bit/s.
     requests_gpus : bool
         Whether the machine file requests GPUs.
+    gpu_transport : str
+        The machine file's ``gpu.transport``.
     """
 
     profile: str | None = None
     ranks_per_node: int | None = None
     bandwidth: float | None = None
     requests_gpus: bool = False
+    gpu_transport: str = "auto"
 
     @property
     def name(self) -> str:
@@ -113,6 +116,7 @@ def describe_cluster(
         gpus_per_node or max(file.node_sizes, default=None),
         bandwidth or file.links.bandwidth or None,
         requests_gpus=bool(file.slurm and gpus.count_per_node(file.slurm)),
+        gpu_transport=file.gpu.transport,
     )
 
 

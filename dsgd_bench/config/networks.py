@@ -67,9 +67,12 @@ def place_trial(
     if "network.update.rate" not in keys:
         update = structs.replace(network.update, rate=GPU_UPDATE.rate)
         network = structs.replace(network, update=update if own else GPU_UPDATE)
-    if "network.staging.bandwidth" not in keys:
-        network = structs.replace(network, staging=PCIE_STAGING)
-    return network
+    staging = network.staging if "network.staging.bandwidth" in keys else PCIE_STAGING
+    transport = "auto" if cluster.gpu_transport == "ipc" else cluster.gpu_transport
+    if "network.staging.transport" in keys:
+        transport = network.staging.transport
+    staging = structs.replace(staging, transport=transport)
+    return structs.replace(network, staging=staging)
 
 
 def with_nodes_of(study: Study, cluster: Cluster) -> Study:

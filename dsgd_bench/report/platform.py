@@ -7,6 +7,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host.mpi_bugs import identify_library
 from dsgd_bench.io.escape import printable
 from dsgd_bench.report.conditions import format_nodes
+from dsgd_bench.report.gpu_paths import PATH_NAMES
 
 LIBRARY_NAMES = {
     "cray": "Cray MPICH",
@@ -17,12 +18,6 @@ LIBRARY_NAMES = {
 
 MAX_LIBRARY_CHARACTERS = 40
 """Length to which the version string of an unknown library is cut."""
-
-GPU_TRANSPORTS = {
-    "staged": "host memory",
-    "ipc": "CUDA IPC",
-    "gpu-aware": "GPU-aware MPI",
-}
 
 MAPPED = "shared memory within a node, MPI between nodes"
 UNMAPPED = "shared memory within a node except for RMA windows, MPI between nodes"
@@ -74,8 +69,8 @@ def _name_transport(run: RunMetrics, nodes: int, *, names_gpu_paths: bool) -> st
         if not names_gpu_paths:
             return nccl
         return (
-            f"windows through {GPU_TRANSPORTS.get(windows, windows)}, messages through"
-            f" {GPU_TRANSPORTS.get(messages, messages)}"
+            f"windows through {PATH_NAMES.get(windows, windows)}, messages through"
+            f" {PATH_NAMES.get(messages, messages)}"
         ) + f", collectives through {nccl}" * bool(nccl)
     if run.provenance.get("transport") == "shared":
         return MAPPED if nodes > 1 else "shared memory"

@@ -255,7 +255,9 @@ def _check_nccl(machine: Machine) -> list[Diagnostic]:
     setting = f"gpu.collectives is {requested!r}"
     error, name = nccl_library.load_error(), nccl_library.library_name()
     if error:
-        effect = "trials will fail" if requested == "nccl" else "collectives use MPI"
+        effect = (
+            "trials will fail" if requested == "nccl" else "collectives use IPC or MPI"
+        )
         return [Diagnostic(name, f"{error}; {setting}, so {effect}", NOTE)]
     return [Diagnostic(name, f"{nccl_library.version()}; {setting}", OK)]
 

@@ -3,8 +3,12 @@
 from collections.abc import Mapping
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.fabric.gpu import ipc_fallback
 
 NCCL, GPU_AWARE, IPC, STAGED = PATHS = "nccl", "gpu-aware", "ipc", "staged"
+
+MAX_MINOR_STAGING = 0.1
+"""Fraction of a step above which staging is named as a cause."""
 
 
 def find_gpu_path(run: RunMetrics) -> str | None:
@@ -28,13 +32,33 @@ def find_gpu_path(run: RunMetrics) -> str | None:
     return path if path in PATHS else None
 
 
+def explain_staging(run: RunMetrics) -> str:
+    """Return why a run on several nodes had no GPU-aware MPI, or ``""``."""
+    transport, facts = _find_transport(run), run.trial.facts
+    if (
+        not (transport and facts and run.trial.nodes > 1)
+        or find_gpu_path(run) != STAGED
+    ):
+        return ""
+    if run.fabric == "virtual":
+        return 'the machine file does not have gpu.transport = "gpu-aware"'
+    windows, messages = ipc_fallback.parse_reason(str(transport.get("why")))
+    reason = windows if facts.uses_windows else messages
+    _, is_between_nodes, cause = reason.partition(ipc_fallback.BETWEEN_HOSTS)
+    return cause if is_between_nodes else ""
+
+
 def _find_transport(run: RunMetrics) -> Mapping[str, str] | None:
     if run.fabric != "virtual":
         transport = run.provenance.get("gpu_transport")
         return transport if isinstance(transport, Mapping) else None
-    if not run.trial.factors.get("network.staging.bandwidth"):
+    factors = run.trial.factors
+    if not factors.get("network.staging.bandwidth"):
         return None
-    return {"windows": STAGED if run.trial.nodes > 1 else IPC, "messages": STAGED}
+    path = factors.get("network.staging.transport", "auto")
+    if path != STAGED and run.trial.nodes <= 1:
+        path = IPC
+    return dict.fromkeys(("windows", "messages"), STAGED if path == "auto" else path)
 
 
 def has_nccl(run: RunMetrics) -> bool:

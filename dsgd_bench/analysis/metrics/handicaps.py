@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from dsgd_bench.analysis.diagnosis.bus_bandwidth import find_slow_mpi
-from dsgd_bench.analysis.metrics.gpu_path import NCCL, find_gpu_path
+from dsgd_bench.analysis.metrics.gpu_path import IPC, NCCL, STAGED, find_gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.slow_all_reduces import lacks_node_sum
 from dsgd_bench.arrays.compiled import NUMPY
@@ -25,12 +25,18 @@ def needs_nccl(run: RunMetrics) -> bool:
 
 
 def select_without_nccl(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
-    """Return the runs of AllReduce-SGD that used MPI between GPUs."""
+    """Return the runs of AllReduce-SGD that could have used NCCL, but did not."""
     return [
         run
         for run in filter(needs_nccl, runs)
         if any(choice.library != NCCL for choice in run.origin.gpu_libraries)
+        if not _uses_ipc_on_shared_gpu(run)
     ]
+
+
+def _uses_ipc_on_shared_gpu(run: RunMetrics) -> bool:
+    has_ipc = run.provenance.get("gpu_transport", {}).get("messages") == IPC
+    return has_ipc and any(gpu.ranks > 1 for gpu in run.origin.gpus)
 
 
 def select_on_sockets(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
@@ -57,9 +63,10 @@ def select_on_slow_mpi(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
 
 
 def find_ipc_failure(run: RunMetrics) -> str:
-    """Return why a run's windows were staged instead of using CUDA IPC, or ``""``."""
+    """Return why a run's vectors were staged instead of using CUDA IPC, or ``""``."""
     transport, facts = run.provenance.get("gpu_transport"), run.trial.facts
-    if not (isinstance(transport, Mapping) and facts and facts.uses_windows):
+    is_staged = find_gpu_path(run) == STAGED or (facts and facts.uses_windows)
+    if not (isinstance(transport, Mapping) and is_staged):
         return ""
     windows, why = str(transport.get("windows")), str(transport.get("why"))
     return ipc_fallback.find_failure(windows, why)

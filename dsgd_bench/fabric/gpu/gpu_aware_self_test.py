@@ -97,7 +97,7 @@ class GpuAwareSelfTest:
             window.flush(self._target)
             puts.add(1, self._target, 0)
             fabric.until(lambda: puts.read(rank, 0) == self._round - first_round)
-            self._check(window.local[part], self._source)
+            self._check(window.local[part] + 0, self._source)  # the first kernel reads
             np.negative(sent, out=window.local[part])
             window.sync()
             fabric.barrier()

@@ -44,6 +44,6 @@ def choose_remedy(failure: str) -> str:
 def explain_fallback(failure: str, algorithms: str = "AD-PSGD") -> str:
     """Return the cost, cause and remedy of a failed test of IPC, as one clause."""
     return (
-        f"windows are staged through host memory, which handicaps {algorithms}, "
+        f"vectors are staged through host memory, which handicaps {algorithms}, "
         f"because {failure}: {choose_remedy(failure)}"
     )

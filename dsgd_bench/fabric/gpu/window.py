@@ -14,8 +14,6 @@ from numpy.typing import DTypeLike, NDArray
 from dsgd_bench.arrays import Scratch, cuda, memory
 from dsgd_bench.arrays.updates import accumulate
 from dsgd_bench.fabric.base import Fabric
-from dsgd_bench.fabric.mpi.communicator import Communicator
-from dsgd_bench.fabric.mpi.device_window import DeviceWindow, as_buffer
 
 
 class GpuWindow:
@@ -55,8 +53,10 @@ class GpuWindow:
         self._scratch = Scratch(self.memory)
         self._is_on_one_host = len(set(hosts)) == 1
         if not self._is_on_one_host:
+            from dsgd_bench.fabric.mpi.device_window import DeviceWindow
+
             cuda.finish()
-            self._remote = DeviceWindow(cast(Communicator, fabric), self.memory)
+            self._remote = DeviceWindow(cast(Any, fabric), self.memory)
             self.connect = self._connect
 
     def _connect(self, ranks: Sequence[int]) -> None:
@@ -71,11 +71,11 @@ class GpuWindow:
         if rank in self._mapped:
             cuda.start_copy(self._mapped[rank][part], out)
         else:
-            self._remote.get(rank, part, _release_to_mpi(out))
+            self._remote.get(rank, part, self._release(out))
 
     def getting(self, rank: int, part: slice, out: NDArray[Any]) -> Callable[[], None]:
         if rank not in self._mapped:
-            return self._remote.getting(rank, part, _release_to_mpi(out))
+            return self._remote.getting(rank, part, self._release(out))
         self.get(rank, part, out)
         return cuda.finish
 
@@ -83,7 +83,12 @@ class GpuWindow:
         if rank in self._mapped:
             cuda.start_copy(values, self._mapped[rank][part])
         else:
-            self._remote.put(_release_to_mpi(values), rank, part)
+            self._remote.put(self._release(values), rank, part)
+
+    def _release(self, x: NDArray[Any]) -> NDArray[Any]:
+        """Return `x` as a buffer for MPI, once no kernel of this thread uses it."""
+        cuda.finish()
+        return self._remote.as_buffer(x)
 
     def fetch(self, rank: int, part: slice, out: NDArray[Any]) -> None:
         self.get(rank, part, out)
@@ -111,9 +116,3 @@ class GpuWindow:
         self._fabric.barrier()
         self.memory = self.local = self.memory[:0].copy()
         self._allocation.close()
-
-
-def _release_to_mpi(x: NDArray[Any]) -> NDArray[Any]:
-    """Return `x` as a buffer for MPI, once no kernel of this thread uses it."""
-    cuda.finish()
-    return as_buffer(x)

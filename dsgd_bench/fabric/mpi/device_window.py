@@ -12,11 +12,6 @@ from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.window import MpiVectorWindow
 
 
-def as_buffer(x: NDArray[Any]) -> NDArray[Any]:
-    """Return a NumPy array at the address of `x`, which the CPU must never access."""
-    return np.asarray(MPI.buffer.fromaddress(address(x), x.nbytes)).view(x.dtype)
-
-
 class DeviceWindow(MpiVectorWindow):
     """A window over the GPU vector `exposed`; its operands come from `as_buffer`.
 
@@ -26,11 +21,16 @@ class DeviceWindow(MpiVectorWindow):
 
     def __init__(self, fabric: Communicator, exposed: NDArray[Any]) -> None:
         def create(fabric: Communicator, _nbytes: int, unit: int) -> MPI.Win:
-            return MPI.Win.Create(as_buffer(exposed), unit, comm=fabric.comm)
+            return MPI.Win.Create(self.as_buffer(exposed), unit, comm=fabric.comm)
 
         super().__init__(fabric, exposed.size, exposed.dtype, create)
         self._put_ends: dict[tuple[int, int], int] = {}
         self.flush = self._flush_to_gpu
+
+    @staticmethod
+    def as_buffer(x: NDArray[Any]) -> NDArray[Any]:
+        """Return a NumPy array at the address of `x`, which the CPU must not access."""
+        return np.asarray(MPI.buffer.fromaddress(address(x), x.nbytes)).view(x.dtype)
 
     def _clear(self) -> None:
         """Leave the memory as its owner has initialized it."""

@@ -37,14 +37,18 @@ COPY_STREAMS = 2
 """Streams of a copy or scaling, which reads one vector and writes one."""
 
 
-def sixteen_bit_average_seconds(spec: NetworkSpec, nbytes: float) -> float:
+def sixteen_bit_average_seconds(
+    spec: NetworkSpec, nbytes: float, *, is_staged: bool
+) -> float:
     """Return the time to average two 16-bit models of `nbytes` each.
 
-    One core of the host does this, even if the updates run on a GPU.
+    One core of the host does this, unless the models stay in GPU memory.
     """
     core_rate = spec.staging.host_rate or min(spec.update.rate, CPU_UPDATE.rate)
+    is_on_gpu = spec.staging.bandwidth and not is_staged
+    rate = spec.update.rate if is_on_gpu else core_rate
     passes = SIXTEEN_BIT_AVERAGE_STREAMS / STREAMS_PER_PASS
-    return passes * nbytes * per_byte(core_rate)
+    return passes * nbytes * per_byte(rate)
 
 
 class CpuContention:

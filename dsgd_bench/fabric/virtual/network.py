@@ -231,13 +231,13 @@ class Interconnect:
 
     @cached_property
     def staging(self) -> StagingCosts | None:
-        """The cost of staging through host memory, if the vectors are on GPUs."""
-        spec = self.spec.staging
-        return StagingCosts(spec, self.nodes) if spec.bandwidth else None
+        """The cost of staging through host memory, if the vectors take that path."""
+        spec, nodes = self.spec.staging, self.nodes
+        return StagingCosts(spec, nodes) if spec.applies_to(len(set(nodes))) else None
 
     def window_bus(self, rank: int) -> tuple[Port, Port] | None:
         """Return the ports to and from the windows of `rank`, if they are staged."""
-        if self.staging is None or not self.staging.has_host_windows:
+        if self.staging is None:
             return None
         return self.staging.down[rank], self.staging.up[rank]
 

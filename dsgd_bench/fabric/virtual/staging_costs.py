@@ -6,14 +6,14 @@ of its stages has ended.
 
 The CPU accumulates, copies within a node and averages models. Vectors are not split
 into chunks as in a real run.
-Staging adds no cost to NCCL's collectives, to IPC windows on a single node, to kernels
-that access host memory, or to 16-bit conversions.
+Staging adds no cost to NCCL's collectives, to kernels that access host memory, or to
+16-bit conversions. CUDA IPC and GPU-aware MPI cost only the time on their links.
 
 Every simulation of a cluster with GPUs, and `recommend`, assume a nominal PCIe 4.0
 x16 bus (252 Gbit/s) for each GPU, and 40 Gbit/s for a core, from the 100 MiB host
 exchange in ``results/gpu/transports.txt``. That is a best case: real GPUs and NICs may
 share a PCIe switch, whose uplink a staged byte crosses twice. To model that, lower
-``network.staging.bandwidth``. AD-PSGD averages 16-bit models on one core of the host,
+``network.staging.bandwidth``. AD-PSGD averages staged 16-bit models on one core,
 at the cost of 4/3 of a pass over the float32 model.
 """
 
@@ -50,8 +50,6 @@ class StagingCosts:
     ----------
     down, up : list of Port
         Each rank's bus, to the host and to the GPU.
-    has_host_windows : bool
-        Whether windows are in host memory. On a single node they use CUDA IPC.
     """
 
     def __init__(self, spec: StagingSpec, nodes: list[int]) -> None:
@@ -60,7 +58,6 @@ class StagingCosts:
             [TimedPort(per_byte(rate)) for _ in nodes]
             for rate in (spec.bandwidth, spec.bandwidth, spec.host_rate)
         )
-        self.has_host_windows = nodes[0] != nodes[-1]
 
     def attach_timer(self, rank: int, timer: StagingTimer) -> None:
         """Add the time for which the bus or the CPU of `rank` is busy to `timer`."""

@@ -111,8 +111,9 @@ class TimedWindow:
         return not_before(completion, staged)
 
     def _average_sixteen_bits(self, nbytes: float, now: float) -> float:
-        """Return when the host ends the arithmetic of an exchange that starts `now`."""
-        seconds = sixteen_bit_average_seconds(self._network.spec, nbytes)
+        """Return when the arithmetic of an exchange that starts `now` ends."""
+        spec, is_staged = self._network.spec, self._staging is not None
+        seconds = sixteen_bit_average_seconds(spec, nbytes, is_staged=is_staged)
         if timer := self._fabric.ledger.staging:
             timer.add(now, now + seconds)
         return now + seconds

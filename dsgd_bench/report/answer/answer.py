@@ -164,6 +164,7 @@ def _list_notes(
     found += [
         Note("Seeds", notes.describe_seeds(shown)),
         Note("Model", notes.describe_stand_in(shown)),
+        Note("GPUs", notes.describe_gpu_paths(choose_headline(columns))),
         Note("Next", next_step.advise(choose_headline(columns), columns)),
     ]
     return [note for note in found if note.text]

@@ -9,12 +9,15 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.estimate import WithheldEstimate
 from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.display_names import NO_SLOWDOWN, name_kind
+from dsgd_bench.analysis.metrics.gpu_path import explain_staging
 from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.main_table import find_plain
 from dsgd_bench.report.answer.names import capitalize, name_conditions
-from dsgd_bench.report.answer.verdict_reason import find_cause, for_answer
+from dsgd_bench.report.answer.verdict_reason import find_cause, find_staging, for_answer
+from dsgd_bench.report.gpu_paths import RowPath, find_shared_path, format_paths
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_duration,
@@ -62,6 +65,21 @@ def list_causes(column: Column) -> list[str]:
         names = join_algorithms(losers, plain)
         clauses.append(f"{names} {template.format(format_range(amounts))}")
     return clauses
+
+
+def describe_gpu_paths(column: Column) -> str:
+    """Return each row's path between GPUs, and why it was staged between nodes."""
+    rows, reasons = [], set()
+    for config in column.verdict.rows:
+        runs = config.group.runs
+        rows.append(RowPath(config.name, find_shared_path(runs), find_staging(config)))
+        reasons.update(map(explain_staging, runs))
+    if not (paths := format_paths(rows)):
+        return ""
+    text = f"{capitalize(paths)}."
+    if reason := join_names(sorted(filter(None, reasons))):
+        text += f" Vectors are staged between nodes because {printable(reason)}."
+    return text
 
 
 def describe_seeds(columns: Sequence[Column]) -> str:

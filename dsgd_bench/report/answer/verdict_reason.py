@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.goodput import GOODPUT, LOSSES
+from dsgd_bench.analysis.metrics.gpu_path import MAX_MINOR_STAGING
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_epoch
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.report.tables.numbers import TIMES, format_number, format_percent
@@ -134,14 +135,16 @@ def find_costliest_category(
     if not excess[category] > 0.0:
         return None
     share = format_percent(loser.group.shares.get(category))
-    trial = loser.group.first.trial
+    trial, staging = loser.group.first.trial, find_staging(loser)
+    # Staging is timed beside the categories, and counts in these or is hidden.
+    is_staging = category in ("transfer", "update", "group") or (
+        category == "waiting" and staging > loser.group.shares["waiting"]
+    )
+    if is_staging and staging > max(MAX_MINOR_STAGING, find_staging(winner)):
+        template = "spent {} % of the time staging vectors through host memory"
+        return Cause(template, format_percent(staging))
     if category == "waiting":
-        is_dropping = trial.settings.get(DROP_STRAGGLERS)
-        idle = trial.slow_ranks / trial.workers if is_dropping else 0.0
-        if idle > loser.group.shares["waiting"] / 2:  # a dropped rank only waits
-            return Cause("left {} % of its ranks idle", format_percent(idle))
-        awaited = _describe_awaited_ranks(loser)
-        return Cause(f"waited {{}} % of the time for {awaited}", share, is_waiting=True)
+        return _explain_waiting(loser, share)
     is_gradient = category in ("compute", "injected")
     if is_gradient and trial.servers > winner.group.first.trial.servers:
         serving = format_percent(trial.servers / trial.participants)
@@ -153,6 +156,21 @@ def find_costliest_category(
                 f"computed {{}} {TIMES} as long per epoch", format_number(ratio)
             )
     return Cause(f"spent {{}} % of the time {ACTIVITIES[category]}", share)
+
+
+def _explain_waiting(loser: ConfigSummary, share: str) -> Cause:
+    trial = loser.group.first.trial
+    is_dropping = trial.settings.get(DROP_STRAGGLERS)
+    idle = trial.slow_ranks / trial.workers if is_dropping else 0.0
+    if idle > loser.group.shares["waiting"] / 2:  # a dropped rank only waits
+        return Cause("left {} % of its ranks idle", format_percent(idle))
+    awaited = _describe_awaited_ranks(loser)
+    return Cause(f"waited {{}} % of the time for {awaited}", share, is_waiting=True)
+
+
+def find_staging(config: ConfigSummary) -> float:
+    """Return the median fraction of a step during which a worker was staging."""
+    return config.group.median(lambda run: run.times.staging_fraction) or 0.0
 
 
 def _describe_awaited_ranks(config: ConfigSummary) -> str:

@@ -65,7 +65,7 @@ def check_mpi_network(runs: Sequence[RunMetrics]) -> Iterator[str]:
 
 
 def check_ipc_fallback(runs: Sequence[RunMetrics]) -> Iterator[str]:
-    """Warn if algorithms used staged windows because the test of IPC had failed."""
+    """Warn if algorithms were staged because the test of IPC had failed."""
     names_by_failure = defaultdict(list)
     for run in runs:
         if failure := find_ipc_failure(run):
@@ -74,7 +74,7 @@ def check_ipc_fallback(runs: Sequence[RunMetrics]) -> Iterator[str]:
         cause = printable(failure).replace(". ", "; ")  # it must stay one sentence
         algorithms = join_names(sorted(set(names)))
         yield (
-            f"RMA {ipc_fallback.explain_fallback(cause, algorithms)}. Then run the"
+            f"GPU {ipc_fallback.explain_fallback(cause, algorithms)}. Then run the"
             " study again in another results folder."
         )
 

@@ -1,4 +1,4 @@
-"""The separate launch of `gpu_aware_self_test`, which a crash or hang cannot outlast.
+"""The separate launch of `gpu_aware_self_test`, so that a fault ends no trial.
 
 The ranks run this module. Rank 0 prints the verdict so far after each stage.
 """
@@ -57,16 +57,8 @@ def _launch_test(trial: Trial, machine: Machine, log: Path) -> Verdict:
     ranks, python = trial.mpi_ranks, sys.executable
     placement = allocation.placement_options(trial, machine)
     command = launch.launcher_command(ranks, machine, python, placement)
-    command += (
-        python,
-        "-P",
-        "-m",
-        "mpi4py",
-        "-m",
-        __name__,
-        str(ranks),
-        machine.progress,
-    )
+    command += python, "-P", "-m", "mpi4py", "-m", __name__
+    command += str(ranks), machine.progress
     verdict, stage_start = Verdict(UNFINISHED, UNFINISHED), time.monotonic()
 
     def read_verdict(line: str) -> None:

@@ -58,5 +58,5 @@ def test_a_missing_library_is_named_with_its_extra():
     diagnostic, error = request_nccl()
     if diagnostic.startswith("2."):
         pytest.skip("NCCL is installed on this machine")
-    assert diagnostic.endswith("so collectives use MPI")
+    assert diagnostic.endswith("so collectives use IPC or MPI")
     assert "libnccl.so.2 cannot be loaded (pip install nvidia-nccl-cu12" in error

@@ -80,3 +80,24 @@ def test_gpus_pay_for_updates_and_staging_unless_written(cluster, changes, costs
     assert {trial.compute.update == "added" for trial in trials} == {bool(costs[0])}
     networks = [trial.network for trial in trials]
     assert {(x.update.rate, x.staging.bandwidth) for x in networks} == {costs}
+
+
+@pytest.mark.parametrize(
+    ("transport", "changes", "staged_nodes"),
+    [
+        ("auto", [], [2]),
+        ("ipc", [], [2]),
+        ("staged", [], [1, 2]),
+        ("gpu-aware", [], []),
+        ("gpu-aware", ["network.staging.transport=auto"], [2]),
+    ],
+)
+def test_the_machine_file_decides_what_is_staged(
+    tmp_path, transport, changes, staged_nodes
+):
+    path = write_machine(tmp_path, profile="", gpus=4)
+    path.write_text(f'gpu.transport = "{transport}"\n{path.read_text()}')
+    study = read_study("smoke", ["algorithm.kind=adpsgd", *changes])
+    cluster = describe_cluster(read_machine_file(path))
+    staging = with_simulated_network(study, cluster).trials[0].network.staging
+    assert [nodes for nodes in (1, 2) if staging.applies_to(nodes)] == staged_nodes

@@ -198,7 +198,8 @@ class Cluster:
             link = structs.replace(network.inter_node, bandwidth=bandwidth)
             network = with_inter_node_link(network, link)
         if self.model.gpu:
-            rates = (layout.shards * rate for rate in structs.astuple(PCIE_STAGING))
+            bus, core = PCIE_STAGING.bandwidth, PCIE_STAGING.host_rate
+            rates = layout.shards * bus, layout.shards * core
             # A profile's costs of updates and codecs are those of the host's CPU.
             on_gpus = {"staging": StagingSpec(*rates), "update": UpdateSpec()}
             network = structs.replace(network, **on_gpus)

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from dsgd_bench.analysis.metrics.gpu_path import GPU_AWARE, IPC, find_gpu_path
 from dsgd_bench.analysis.step_model import time_step
 from dsgd_bench.config.standard.benchmark_forms import FormKey
 from dsgd_bench.config.training_call import can_halve_messages
@@ -142,6 +143,8 @@ def _time_averaging(option: Option) -> float:
     if option.curve.model.traffic != "pairs" or not option.measured:
         return 0.0
     run = option.measured[0].all_runs[0]
+    if find_gpu_path(run) in (IPC, GPU_AWARE):
+        return 0.0
     core_rate = PCIE_STAGING.host_rate
     if run.fabric == "virtual":
         core_rate = (

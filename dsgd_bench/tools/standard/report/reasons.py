@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from math import isfinite
 
 from dsgd_bench.algorithms import BASELINE
+from dsgd_bench.analysis.metrics.gpu_path import MAX_MINOR_STAGING
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.verdict_reason import MIN_RATIO, find_cause
 from dsgd_bench.report.tables.numbers import format_number, format_percent
@@ -15,9 +16,6 @@ from dsgd_bench.tools.standard.report.names import name_row, name_subject
 
 MIN_COMMUNICATION_SHARE = 0.1
 """Fraction of the time from which communication explains a defeat by one node."""
-
-DOMINANT_SHARE = 0.5
-"""Fraction of a step above which staging is named as a cause."""
 
 COMPUTE_BOUND_SHARE = 0.95
 """Fraction of the time in gradients from which no algorithm can gain much."""
@@ -66,16 +64,16 @@ def explain_advice(standing: Standing, grid: ResultGrid) -> str:
 
 
 def _explain_staging(standing: Standing, grid: ResultGrid) -> Iterator[str]:
-    """Yield a sentence on the rows whose steps mostly move data through the host."""
+    """Yield a sentence on the rows whose steps are slowed by staging."""
     staged = []
     for row, entry in grid.fixed_batch_cells(standing.situation).items():
         fraction = find_staging_fraction(entry) or 0.0
-        if fraction > DOMINANT_SHARE:
+        if fraction > MAX_MINOR_STAGING:
             staged.append(f"{name_row(row)} ({format_percent(fraction)} %)")
     if staged:
         yield (
-            "Without accumulation, staging between GPU and host takes most of a step"
-            f" of {join_names(staged)}."
+            "Without accumulation, staging between GPU and host takes over a tenth of"
+            f" a step of {join_names(staged)}."
         )
 
 

@@ -21,7 +21,9 @@ GRADIENT_SECONDS = 10.0
 BITS = 8e9
 
 
-def simulate(kind, *, bus=0.0, host=0.0, link=1.0, per_node=1, model="flows"):
+def simulate(
+    kind, *, bus=0.0, host=0.0, link=1.0, per_node=1, model="flows", transport="auto"
+):
     """Return rank 0's step time, and its mean seconds of staging in a step.
 
     The arguments are a stage's seconds per model. Under AD-PSGD, rank 1 is only a
@@ -32,7 +34,7 @@ def simulate(kind, *, bus=0.0, host=0.0, link=1.0, per_node=1, model="flows"):
         ranks_per_node=per_node,
         wire_bytes=int(BITS / 8),
         model=model,
-        staging=StagingSpec(bus and BITS / bus, host and BITS / host),
+        staging=StagingSpec(bus and BITS / bus, host and BITS / host, transport),
     )
     start = initial_model(0, 1000)
 
@@ -61,7 +63,10 @@ def simulate(kind, *, bus=0.0, host=0.0, link=1.0, per_node=1, model="flows"):
         ("sgp", {"bus": 0.5}, 1),  # the slowest stage of a pipeline counts
         ("sgp", {"bus": 3}, 3),
         ("sgp", {"bus": 3, "host": 4}, 3),
-        ("sgp", {"bus": 3, "host": 4, "per_node": 2}, 4),
+        ("sgp", {"bus": 3, "host": 4, "per_node": 2}, 0),  # CUDA IPC
+        ("sgp", {"bus": 3, "host": 4, "per_node": 2, "transport": "staged"}, 4),
+        ("sgp", {"bus": 3, "transport": "gpu-aware"}, 1),
+        ("adpsgd", {"bus": 3, "transport": "gpu-aware"}, 1),
         ("adpsgd", {"bus": 0.5}, 1),
         ("adpsgd", {"bus": 3}, 3),  # the gradient hides the download
         ("adpsgd", {"bus": 12}, 12 + 2),
@@ -83,7 +88,8 @@ def test_exposed_time(kind, stages, exposed, model):
     ("kind", "stages", "staged"),
     [
         ("sgp", {"bus": 3}, 3),  # the download and the upload are concurrent
-        ("sgp", {"bus": 3, "host": 4, "per_node": 2}, 4),
+        ("sgp", {"bus": 3, "host": 4, "per_node": 2}, 0),  # CUDA IPC
+        ("sgp", {"bus": 3, "host": 4, "per_node": 2, "transport": "staged"}, 4),
         ("adpsgd", {"bus": 3}, 3 + 3 * 5 / 6),  # the sixth download follows the steps
         ("adpsgd", {"bus": 3, "per_node": 2}, 0),
         ("allreduce", {"bus": 3, "host": 4}, 0),
@@ -103,12 +109,19 @@ def test_no_preset_stages():
     [
         ({}, 0.01),  # only the link
         ({"staging": StagingSpec(1e12, BITS / 3)}, 4),
-        ({"staging": StagingSpec(1e12, BITS / 3), "ranks_per_node": 2}, 4),
+        ({"staging": StagingSpec(1e12, BITS / 3, "staged"), "ranks_per_node": 2}, 4),
+        (
+            {
+                "staging": StagingSpec(1e12, BITS / 3, "gpu-aware"),
+                "update": UpdateSpec(BITS / 0.3),
+            },
+            0.4,
+        ),
         ({"update": UpdateSpec(rate=BITS / 6)}, 8),
         ({"update": GPU_UPDATE}, 4 / 3 * BITS / 100e9),
     ],
 )
-def test_one_host_core_averages_sixteen_bits(costs, seconds):
+def test_a_host_core_or_the_gpu_averages_sixteen_bits(costs, seconds):
     """It takes 4/3 of a pass over the float32 model, while the link transfers."""
     link = LinkSpec(bandwidth=BITS / 0.02)
     spec = NetworkSpec(inter_node=link, wire_bytes=int(BITS / 8), **costs)

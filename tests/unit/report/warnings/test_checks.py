@@ -80,9 +80,9 @@ def test_counts_ranks_that_share_a_gpu(tmp_path):
     ("kind", "collectives", "expected"),
     [
         ("allreduce", {"library": "mpi", "why": "requested"}, "NCCL (requested)."),
-        ("allreduce", None, "used MPI instead of NCCL."),
+        ("allreduce", None, "ran without NCCL."),
         ("allreduce", {"library": "nccl", "why": "NCCL works"}, None),
-        ("powersgd", None, "used MPI instead of NCCL."),
+        ("powersgd", None, "ran without NCCL."),
         ("sgp", {"library": "mpi", "why": "requested"}, None),
     ],
 )

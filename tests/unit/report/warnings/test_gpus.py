@@ -124,5 +124,5 @@ def test_the_answer_names_cost_cause_and_remedy_of_staged_windows(cause, remedy)
     texts = [first_sentence(x.text) for x in study.warnings if x.kind == "no-ipc"]
     assert len(texts) == bool(remedy)
     for text in texts:
-        assert f"handicaps AD-PSGD, because {cause[:30]}" in text
+        assert f"handicaps AD-PSGD and SGP, because {cause[:30]}" in text
         assert remedy in text
