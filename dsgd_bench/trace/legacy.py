@@ -27,6 +27,7 @@ current meaning. The older schemas differ as follows:
     15 no `cell.is_per_node`; every group size is a written one
     16 no fingerprint of the samples, and no modules besides those of import statements
     17 the trial has the texts of its plug-ins, not their hashes in `spec.source_store`
+    18 no `cell.job` or `staging.transport`; one simulated node stages its messages
 
 Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 `mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.
