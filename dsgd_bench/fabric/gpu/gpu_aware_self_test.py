@@ -79,7 +79,7 @@ class GpuAwareSelfTest:
         with closing(self._fabric.partition(self._host)) as node:
             failure = IpcSelfTest(node).run()
         if failure := max(self._fabric.gather(failure)):
-            return failure
+            return str(failure)
         self._is_correct = True
         for _ in range(2):  # a library may mistake a new allocation for the freed one
             window = self._paths[0].vectors(LENGTHS[-1], self._base)
@@ -145,7 +145,8 @@ class GpuAwareSelfTest:
             yield length
 
     def _make_vector(self, length: int, rank: float) -> Array:
-        return self._base[:length] + np.float32(self._round + rank)
+        vector: Array = self._base[:length] + np.float32(self._round + rank)
+        return vector
 
     def _check(self, vector: Array, rank: float, tolerance: float = 0.0) -> None:
         errors = abs(vector - self._make_vector(vector.size, rank))

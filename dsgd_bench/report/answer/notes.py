@@ -69,7 +69,8 @@ def list_causes(column: Column) -> list[str]:
 
 def describe_gpu_paths(column: Column) -> str:
     """Return each row's path between GPUs, and why it was staged between nodes."""
-    rows, reasons = [], set()
+    rows = []
+    reasons: set[str] = set()
     for config in column.verdict.rows:
         runs = config.group.runs
         rows.append(RowPath(config.name, find_shared_path(runs), find_staging(config)))

@@ -24,6 +24,7 @@ from dsgd_bench.study.ranks import launch
 
 LOG_NAME, VERDICT_PREFIX = "gpu-aware-test.log", "Verdict on GPU-aware MPI: "
 UNFINISHED = "the test of GPU-aware MPI crashed or hung"
+SWEPT = "GPU-aware MPI is not tested with swept variables"
 
 _verdicts: dict[Hashable, Verdict] = {}
 
@@ -42,7 +43,7 @@ def find_verdict(
     if trial.compute.device != "cuda" or is_one_node or not is_wanted:
         return None
     if trial.env:
-        return Verdict(*2 * ["GPU-aware MPI is not tested with swept variables"])
+        return Verdict(SWEPT, SWEPT)
     key = machine.launcher, *machine.default_env.items(), *os.environ.items()
     if key not in _verdicts:
         largest = max([trial, *open_trials], key=lambda other: other.mpi_ranks)
