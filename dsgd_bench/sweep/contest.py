@@ -74,8 +74,11 @@ def race_condition(
         )
         side = Side([plain], Arm(plain, level if is_same else 0), is_fixed=is_same)
         for count in range(1, PLAIN_SEEDS + 1):
-            side.is_fixed |= count > PLAIN_SEARCH_SEEDS
+            side.is_fixed = is_same or count > PLAIN_SEARCH_SEEDS
             yield from race.add_round([side], count)
+        if side.leader and any(x.is_miss for x in race.attempts[side.leader]):
+            side.is_fixed = is_same  # its rate may have suited only the first seeds
+            yield from race.add_round([side], PLAIN_SEEDS)
         shown += [side.leader] if side.leader else []
 
     seconds = min(race.find_mean_seconds(leader) for leader in leaders)

@@ -240,6 +240,21 @@ def test_plain_ddp_has_four_seeds_and_its_own_rate(exponent):
     assert list_leaders(answer, "allreduce")[0].compute.accumulation > 2
 
 
+def test_plain_ddp_gets_a_lower_rate_if_it_stalls_on_a_later_seed():
+    def stalls(trial):
+        is_high = trial.optimizer.lr > 0.8 * model.find_best_rate(trial)
+        return trial.cell.is_plain_ddp and trial.seed == 3 and is_high
+
+    def miss(run):
+        return run._replace(seconds=math.inf, samples=math.inf)
+
+    model = Model(transfers={"allreduce": 0.1})
+    model.alter = alter_race("allreduce", miss, stalls)
+    plain = list_plain(model.answer(SLOW_LINKS))
+    assert len(plain) == 4
+    assert not any(map(stalls, plain))
+
+
 def test_plain_ddp_takes_the_rate_of_a_leader_with_its_batch():
     def alter(purpose, _, run):
         model.rates["allreduce"] = 2**-4 if purpose is Purpose.PILOT else 2**-3
