@@ -22,7 +22,10 @@ def make():
     return {"model": torch.nn.Linear(3, 1), "train": train, "loss": torch.nn.MSELoss()}
 """
 
-SWEEP = "sweep --workload mine.py:make --batch 4 --algorithms adpsgd --slowdowns none"
+SWEEP = (
+    "sweep --workload mine.py:make --batch 4 --precision fp32 --algorithms adpsgd "
+    "--slowdowns none"
+)
 WRITTEN = (
     "--set optimizer.lr=0.01 --set measure.target.loss=0.5 "
     "--set study.budget.steps=1000"

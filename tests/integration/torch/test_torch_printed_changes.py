@@ -102,7 +102,12 @@ def simulate(folder, name):
         },
         "algorithm": algorithm,
         "compute": {"mode": "emulated", "seconds": 0.001, "precision": "float32"},
-        "measure": {"target": target, "snapshots": 3, "stop_at_target": False},
+        "measure": {
+            "target": target,
+            "snapshots": 3,
+            "stop_at_target": False,
+            "average_window": 0,
+        },
     }
     db.simulate(db.read_study(tables), results=folder / name, progress=False)
     (study,) = read_report(folder / name / "study").studies
