@@ -134,11 +134,12 @@ $(VENV)/torch-nccl%: $(VENV)/installed | $(VENV)/compiled
 
 # Keep an installed PyTorch; otherwise install the version that the tests pass with.
 TORCH ?= torch==2.13.0
-TORCH_TESTS ?= safetensors==0.8.0 transformers==5.27.1 accelerate==1.16.0 lightning==2.6.6
+TORCH_TESTS ?= cloudpickle==3.1.3 safetensors==0.8.0 transformers==5.27.1 \
+    accelerate==1.16.0 lightning==2.6.6
 $(VENV)/torch-tests: $(VENV)/installed | $(VENV)/compiled
 	$(BIN)/python -c "import torch" 2>/dev/null || $(BIN)/pip install --quiet "$(TORCH)"
-	$(BIN)/python -c "import accelerate, lightning, safetensors, transformers" 2>/dev/null || \
-	    $(BIN)/pip install --quiet $(TORCH_TESTS)
+	$(BIN)/python -c "import accelerate, cloudpickle, lightning, safetensors, transformers" \
+	    2>/dev/null || $(BIN)/pip install --quiet $(TORCH_TESTS)
 	@touch $@
 
 # As with `bytecode`, or each of the first ranks and workers would compile these modules.
@@ -153,7 +154,7 @@ OLDEST_TORCH = $(CURDIR)/$(VENV)/oldest-torch
 PYTHON_VERSION = $$($(BIN)/python -c 'import sysconfig as s; print(s.get_python_version())')
 $(VENV)/oldest-torch-only: $(VENV)/installed | $(VENV)/compiled
 	$(CONDA) create --yes --quiet --prefix "$(OLDEST_TORCH)" --channel conda-forge \
-	    "python=$(PYTHON_VERSION)" "numpy>=2" safetensors \
+	    "python=$(PYTHON_VERSION)" "numpy>=2" cloudpickle safetensors \
 	    "pytorch=$$(sed -n 's/^ *torch>=//p' setup.cfg).0=cpu_generic*"
 	@touch $@
 

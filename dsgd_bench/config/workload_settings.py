@@ -1,7 +1,7 @@
 """The user's job in a `Workload`, as defaults of the study that trains it.
 
 They are written into the study's tables, so its trials are those of the corresponding
-options and keys. The standard benchmark takes the optimizer for its advice.
+options and keys. The standard benchmark advises for that job.
 """
 
 from collections.abc import Callable, Sequence
@@ -91,7 +91,7 @@ def apply(
 
     tables = tables | {"problem": problems if problems[1:] else problems[0]}
     if needs_optimizer and (kind := _choose_common(jobs, "optimizer", "--optimizer")):
-        tables = _with_optimizer(tables, kind, built[0])
+        tables = _with_optimizer(tables, kind, jobs[0], built[0])
     tables = _with_job(tables, jobs, built)
     if is_sweep:
         # The sizes of a shipped sweep are not values that the user wrote.
@@ -140,6 +140,8 @@ def _with_job(
 ) -> Table:
     """Add the workloads' accumulation, precision and clipping where none is written."""
     keys = [PRECISION_KEY] if SIZE in tables else list(JOB_KEYS)
+    if SIZE in tables:
+        tables = _with_training_length(tables, jobs)
     if any(trial.problem.dtype == "float64" for trial in trials):
         keys.remove(PRECISION_KEY)
     for name, key in keys:
@@ -152,6 +154,18 @@ def _with_job(
         if key == "accumulation" and "forms" in tables:
             tables = _with_defaults(tables, "forms", {"multiplies": True})
     return tables
+
+
+def _with_training_length(tables: Table, jobs: Sequence[WorkloadSettings]) -> Table:
+    """Add the job's global batch and samples to a benchmark that counts samples."""
+    counts = {(x.ranks * x.batch * x.accumulation, x.steps) for x in jobs}
+    global_batch, steps = counts.pop() if len(counts) == 1 else (0, 0)
+    if not global_batch or _has_key(tables, BENCHMARK, "tokens"):
+        return tables
+    defaults = {"global_batch": global_batch}
+    if steps:
+        defaults["samples"] = steps * global_batch
+    return _with_defaults(tables, BENCHMARK, defaults)
 
 
 def _with_ranks(tables: Table, jobs: Sequence[WorkloadSettings], own: Table) -> Table:
@@ -176,8 +190,12 @@ def _with_defaults(tables: Table, name: str, defaults: Table) -> Table:
     return tables | {name: entries if entries[1:] else entries[0]}
 
 
-def _with_optimizer(tables: Table, optimizer: str, trial: Trial) -> Table:
+def _with_optimizer(
+    tables: Table, optimizer: str, job: WorkloadSettings, trial: Trial
+) -> Table:
     if SIZE in tables:
+        if job.recipe and len(job.recipe.parts) == 1:
+            optimizer = f"torch.optim.{job.recipe.parts[0].kind.__name__}"
         advised = ADVISED_OPTIMIZERS.get(optimizer)
         changes = {BENCHMARK: {"optimizer": advised}} if advised else {}
         merged: Table = sweep.merge(tables, changes)

@@ -30,25 +30,27 @@ PyTorch or a framework changes, and add no more.
 - ``frameworks/`` overrides private members of Trainer, Lightning and Accelerate. A
   major version other than Transformers 5 or Lightning 2 gets a warning.
 - A trial's ``trial/rank_meter.py`` reads TorchDynamo's counter of compiled graphs.
+- ``offer/`` reads the options of ``torch.compile`` from a compiled function's closure,
+  and from a module's ``_compiled_call_impl``.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from dsgd_bench.problems.pytorch.workload import Workload
     from dsgd_bench.pytorch.balancing.sampler import BalancedSampler
     from dsgd_bench.pytorch.checkpoints.files import load_checkpoint, save_checkpoint
     from dsgd_bench.pytorch.job.process_group import init_process_group
     from dsgd_bench.pytorch.job.values import average_metric, broadcast_value
     from dsgd_bench.pytorch.job.world import get_local_rank, get_rank, get_world_size
+    from dsgd_bench.pytorch.offer.workload import Workload
     from dsgd_bench.pytorch.optimizer import DistributedOptimizer
     from dsgd_bench.pytorch.settings import optimizer_settings
 
 _EXPORTS = {
     "BalancedSampler": "dsgd_bench.pytorch.balancing.sampler",
     "DistributedOptimizer": "dsgd_bench.pytorch.optimizer",
-    "Workload": "dsgd_bench.problems.pytorch.workload",
+    "Workload": "dsgd_bench.pytorch.offer.workload",
     "average_metric": "dsgd_bench.pytorch.job.values",
     "broadcast_value": "dsgd_bench.pytorch.job.values",
     "get_local_rank": "dsgd_bench.pytorch.job.world",

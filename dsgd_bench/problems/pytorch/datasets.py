@@ -16,6 +16,7 @@ from dsgd_bench.problems.fingerprint import summarize_array
 from dsgd_bench.problems.pytorch.loader import seed_python_and_numpy
 from dsgd_bench.problems.pytorch.loader_pool import LoaderPool, Request
 from dsgd_bench.problems.pytorch.precision import choose_dtype
+from dsgd_bench.problems.pytorch.script_objects.recording import Recording
 from dsgd_bench.problems.pytorch.task import (
     Batch,
     Indices,
@@ -61,6 +62,9 @@ class DatasetSamples:
         self._code, self._placement = code, placement
         self.dataset = getattr(workload, part)
         self._length = len(self.dataset)
+        self._collate_function = workload.collate or default_collate
+        if isinstance(self.dataset, Recording):  # its samples come from batches
+            self._collate_function = default_collate
         self._keywords = _accepted_keywords(workload.model)
         self._cache: dict[bytes, Any] = {}
         self._cached_bytes = 0.0
@@ -214,7 +218,7 @@ class DatasetSamples:
             lambda: f"collating the {self._part} samples {_abbreviate(numbers)}",
             "give a collate function that builds a batch from these samples",
         ):
-            return self._place((self._workload.collate or default_collate)(samples))
+            return self._place(self._collate_function(samples))
 
     def _read(self, numbers: list[int]) -> list[Any]:
         read_many = getattr(self.dataset, "__getitems__", None)

@@ -1,4 +1,7 @@
-"""The `Workload` record: a PyTorch model with its datasets, loss and metric."""
+"""The `Workload` record: a PyTorch model with its datasets, loss and metric.
+
+Users get its subclass in `dsgd_bench.pytorch`, which adds ``offer`` and ``load``.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,7 +10,7 @@ from typing import Any
 
 @dataclass(frozen=True, eq=False)
 class Workload:
-    """A PyTorch training task, returned by the function in ``problem.workload``.
+    """A PyTorch training job, for `offer` or the function in ``problem.workload``.
 
     The form of a batch determines the call of the model and the target:
 
@@ -25,12 +28,13 @@ class Workload:
     Attributes
     ----------
     model : torch.nn.Module
-        The initialized model, on the CPU.
+        The initialized model, on the CPU. For `offer`, it may be on a GPU and in DDP.
     train : Dataset or DataLoader
         Training samples, read by index when a batch needs them. A loader also gives
-        `batch` and `collate`, unless they are set.
+        `batch` and `collate`, unless they are set. `offer` also accepts a stream of
+        batches, or a function that returns a batch, and records its first batches.
     validation : Dataset or DataLoader, optional
-        Samples for the validation loss and the metric.
+        Samples for the validation loss and the metric, in any form of `train`.
     loss : callable, optional
         ``loss(output, target)`` returns the mean loss of a batch as a scalar tensor.
         If the model's output has ``logits``, `output` is those. By default the model
@@ -65,7 +69,8 @@ class Workload:
     steps : int, optional
         Optimizer steps of your whole training, to which the advice refers.
     ranks : int, optional
-        Number of ranks of your job, for which its learning rate holds.
+        Number of ranks of your job, for which its learning rate holds. For `offer`,
+        the default is the world size, if it exceeds 1.
 
     Notes
     -----

@@ -10,16 +10,25 @@ from typing import Any, cast
 
 import numpy as np
 import torch
-from torch.utils.data import IterableDataset
 
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.base import WorkloadSettings
 from dsgd_bench.problems.pytorch.arguments import WORKLOAD_ARGUMENTS, find_workload
-from dsgd_bench.problems.pytorch.data_loaders import unpack_loaders
 from dsgd_bench.problems.pytorch.loader import check_module, seed_generators
 from dsgd_bench.problems.pytorch.meta_tensors import reject_meta_tensors
-from dsgd_bench.problems.pytorch.optimizer_recipe import OptimizerRecipe, read_recipe
 from dsgd_bench.problems.pytorch.precision import classify_messages, infer_precision
+from dsgd_bench.problems.pytorch.script_objects.data_loaders import (
+    reject_prepared_loaders,
+    unpack_loaders,
+)
+from dsgd_bench.problems.pytorch.script_objects.optimizer_recipe import (
+    OptimizerRecipe,
+    read_recipe,
+)
+from dsgd_bench.problems.pytorch.script_objects.recording import (
+    is_stream,
+    record_streams,
+)
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 from dsgd_bench.spec.schema import did_you_mean
@@ -58,17 +67,15 @@ def build_workload(
     return normalize_workload(workload, name, code), code
 
 
-def normalize_workload(workload: Workload, name: str, code: UserCode) -> Workload:
+def normalize_workload(
+    workload: Workload, name: str, code: UserCode, *, records_streams: bool = False
+) -> Workload:
     """Validate a workload; return it with datasets, and a recipe for an optimizer."""
     _check_model(workload.model, name, code)
-    workload = unpack_loaders(workload, code)
-    _check_dataset(workload.train, "train", code)
-    if workload.validation is not None:
-        _check_dataset(workload.validation, "validation", code)
+    reject_prepared_loaders(workload, code)
     _check_options(workload, code)
-    return replace(
+    workload = replace(
         workload,
-        labels=_checked_labels(workload, code),
         metric_name=_metric_name(workload),
         optimizer=_checked_optimizer(workload, code),
         batch=_checked_count(workload, "batch", code),
@@ -76,6 +83,13 @@ def normalize_workload(workload: Workload, name: str, code: UserCode) -> Workloa
         steps=_checked_count(workload, "steps", code),
         ranks=_checked_count(workload, "ranks", code),
     )
+    if records_streams:
+        workload = record_streams(workload, code)
+    workload = unpack_loaders(workload, code)
+    _check_dataset(workload.train, "train", code)
+    if workload.validation is not None:
+        _check_dataset(workload.validation, "validation", code)
+    return replace(workload, labels=_checked_labels(workload, code))
 
 
 def read_settings(workload: Workload) -> WorkloadSettings:
@@ -132,11 +146,12 @@ def _check_model(model: Any, name: str, code: UserCode) -> None:
 
 def _check_dataset(dataset: Any, part: str, code: UserCode) -> None:
     indexable = hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")
-    if isinstance(dataset, IterableDataset):
+    if is_stream(dataset):
         raise code.error(
-            f"returns an IterableDataset as {part}, but samples are read by index so "
-            "that all algorithms see the same batches",
-            "give a map-style Dataset, with __len__ and __getitem__",
+            f"returns a stream or a function as {part}, but samples are read by index "
+            "so that all algorithms see the same batches",
+            "give a map-style Dataset, or let Workload(...).offer() in your script "
+            "record the batches",
         )
     if not indexable or isinstance(dataset, str | bytes | Mapping):
         raise code.error(

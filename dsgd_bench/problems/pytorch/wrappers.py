@@ -17,7 +17,7 @@ Checkpoint wrappers are absent, because they remove their own prefix."""
 
 def unwrapped(module: torch.nn.Module) -> torch.nn.Module:
     """Return the module inside all wrappers around it."""
-    while attribute := _wrapped_attribute(module):
+    while attribute := wrapped_attribute(module):
         module = getattr(module, attribute)
     return module
 
@@ -40,7 +40,7 @@ def _wrapper_prefixes(
     module: torch.nn.Module, prefix: str
 ) -> Iterator[tuple[str, str]]:
     """Yield the prefix of each wrapper and of the module in it, outermost first."""
-    if attribute := _wrapped_attribute(module):
+    if attribute := wrapped_attribute(module):
         yield prefix, f"{prefix}{attribute}."
     for name, child in module._modules.items():  # named_children omits shared modules
         if child is not None:
@@ -48,7 +48,8 @@ def _wrapper_prefixes(
             yield from _wrapper_prefixes(child, prefix + f"{name}." * (not is_hidden))
 
 
-def _wrapped_attribute(module: torch.nn.Module) -> str:
+def wrapped_attribute(module: torch.nn.Module) -> str:
+    """Return the attribute in which a wrapper holds its module; "" for no wrapper."""
     for cls in type(module).__mro__:
         if cls.__module__.startswith("torch.") and cls.__name__ in WRAPPED_ATTRIBUTES:
             return WRAPPED_ATTRIBUTES[cls.__name__]

@@ -30,6 +30,7 @@ from tests.integration.compat import (
     ballast_checkpoints,
     later_additions,
     long_trials,
+    offered_workloads,
     record_data,
     seed_records,
     standard_results,
@@ -163,6 +164,11 @@ def write_images():
     return {"record of images": files("results/images/images.json")}
 
 
+def write_offer():
+    offered_workloads.record_offer()
+    return {"offered workload": [offered_workloads.describe_offer()]}
+
+
 def write_fingerprints():
     input_fingerprints.write(Path(), {("table.csv", "0" * 64): "1" * 64})
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
@@ -191,4 +197,4 @@ WITHOUT_TORCH = (
     write_seed_record,
     write_workload_record,
 )
-WITH_TORCH = (write_loop_states, write_images)
+WITH_TORCH = (write_loop_states, write_images, write_offer)

@@ -118,6 +118,7 @@ OTHER_FORMATS = {
         10: ("snapshot-10", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
     "machine profile": {1: ("a1bab741", "imported.json")},
+    "offered workload": {1: ("offer-1", "job.pt")},
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },

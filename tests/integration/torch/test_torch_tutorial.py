@@ -33,6 +33,7 @@ def test_the_sweep_of_the_workload_has_a_winner(name, options, dsgd_bench, tmp_p
     workload = "\n\n".join(code_blocks(PAGE, "python"))
     (tmp_path / "model.py").write_text(workload)
     (words,) = (x for x in commands(PAGE) if x[0] == name and "--workload" in x)
+    words = [word.replace("job.py", "model.py") for word in words]
     process = dsgd_bench(*words, *REDUCED, *options)
     assert process.returncode == 0, process.stderr
     summary = json.loads((tmp_path / "results/sweep/summary.json").read_text())

@@ -71,6 +71,19 @@ def test_the_search_starts_at_the_rate_of_an_optimizer_instance():
 
 
 @pytest.mark.parametrize(
+    ("changes", "samples"), [({}, 24_000), ({"benchmark.samples": 5000}, 5000)]
+)
+def test_the_standard_benchmark_advises_for_the_job(changes, samples):
+    fields = "accumulation=3, ranks=2, steps=1000, precision='bfloat16', optimizer="
+    fields += "torch.optim.SGD(model.parameters(), 0.1)"
+    Path("model.py").write_text(SOURCE.format(fields=fields))
+    study = db.read_study("standard", {"problem.workload": "model.py:make"} | changes)
+    expected = {"optimizer": "sgd", "global_batch": 24, "samples": samples}
+    assert expected.items() <= study.tables["benchmark"].items()
+    assert {trial.compute.precision for trial in study.trials} == {"bfloat16"}
+
+
+@pytest.mark.parametrize(
     ("fields", "message"),
     [
         ("accumulation=0", "accumulation = 0.*positive integer"),

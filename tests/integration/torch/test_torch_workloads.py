@@ -306,7 +306,7 @@ def test_a_module_trains_on_regression_targets(source, tmp_path):
     ("name", "message"),
     [
         ("empty", "returns an empty dataset as train"),
-        ("stream", "IterableDataset as train.*map-style"),
+        ("stream", "stream or a function as train.*map-style.*offer"),
         ("loader", "loader with a range as train.*a Subset of it"),
         ("ragged", "collating the train samples 0, 1, .*give a collate function"),
         ("class", "the class Linear as model"),

@@ -5,11 +5,23 @@ from typing import Any
 
 from torch.utils import data
 
+from dsgd_bench.problems.pytorch.script_objects.recording import Recording
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
 
 UNIFORM_SAMPLERS = data.SequentialSampler, data.RandomSampler, data.DistributedSampler
 """The samplers that draw all samples of a dataset equally often."""
+
+
+def reject_prepared_loaders(workload: Workload, code: UserCode) -> None:
+    """Raise `ConfigError` for a loader of Accelerate, which has one rank's samples."""
+    for part in ("train", "validation"):
+        if type(getattr(workload, part)).__module__.startswith("accelerate."):
+            raise code.error(
+                f"has a loader that Accelerate has prepared as {part}",
+                "create the Workload before accelerator.prepare, or give the dataset, "
+                "with batch and collate",
+            )
 
 
 def unpack_loaders(workload: Workload, code: UserCode) -> Workload:
@@ -31,17 +43,21 @@ def unpack_loaders(workload: Workload, code: UserCode) -> Workload:
         )
     if isinstance(validation, data.DataLoader):
         dataset, _ = _read_loader(validation, "validation", code)
+        if isinstance(train, Recording):
+            workload = replace(workload, collate=validation.collate_fn)
+        elif validation.collate_fn != (workload.collate or data.default_collate):
+            raise code.error(
+                "has different collate functions for train and validation, but a "
+                "study uses one for both",
+                "give both the same one, omit validation, or let offer() record "
+                "validation=iter(loader)",
+            )
         workload = replace(workload, validation=dataset)
     return workload
 
 
 def _read_loader(loader: Any, part: str, code: UserCode) -> tuple[Any, int | None]:
     """Return a loader's dataset and its batch size."""
-    if type(loader).__module__.startswith("accelerate."):
-        raise code.error(
-            f"has a loader that Accelerate has prepared as {part}",
-            "create the Workload before accelerator.prepare",
-        )
     if isinstance(loader.dataset, data.IterableDataset):
         return loader.dataset, loader.batch_size
     batches = loader.batch_sampler

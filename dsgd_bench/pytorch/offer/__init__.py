@@ -1,0 +1,3 @@
+"""`Workload.offer`, which saves the workload of a running script for a study."""
+
+OFFER_VARIABLE = "DSGD_BENCH_OFFER"
