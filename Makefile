@@ -33,7 +33,7 @@ smoke: $(RUNTIME) ## install only what a run needs, and compare the algorithms o
 # Exit status 4 (target not reached) is a valid result, not a failure.
 sweep: $(RUNTIME) ## install likewise, and train the algorithms over rank counts and slowdowns
 	@$(ENSURE_PIP)
-	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench run sweep || test $$? -eq 4
+	@PYTHONDONTWRITEBYTECODE= $(BIN)/dsgd-bench run sweep --set compute.device=cpu || test $$? -eq 4
 
 test: $(QUICK_INSTALL) ## run the quick tests: plain pytest, then the core algorithms on 3 MPI ranks
 	$(call suites,plain mpi-core)

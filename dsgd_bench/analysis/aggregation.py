@@ -21,6 +21,7 @@ from dsgd_bench.analysis.algorithm_facts import algorithm_facts
 from dsgd_bench.analysis.applied_settings import describe_applied
 from dsgd_bench.analysis.failure_runs import with_failures
 from dsgd_bench.analysis.metrics import goodput, step_time, trace_metrics
+from dsgd_bench.analysis.metrics.broadcast_time import measure_broadcast
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import (
     Metric,
@@ -44,7 +45,7 @@ from dsgd_bench.analysis.stats.paired import (
     compare_pairs,
     estimate_difference,
 )
-from dsgd_bench.config.cells import search_fit
+from dsgd_bench.config.cells import formula, search_fit
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.host.provenance_lookup import count_nodes
@@ -316,12 +317,16 @@ def summarize(trace: "Trace") -> RunMetrics:
             marked=marker_metrics(trace),
             trace_format=trace.schema,
         )
-        if not search_fit.is_near_search(
-            trace.trial, run.traffic.model_bytes or 0, run.target.all_reduce
-        ):
-            info = dataclasses.replace(run.trial, is_near_search=False)
-            run = dataclasses.replace(run, trial=info)
-        return with_failures(run, trace)
+        return with_failures(_with_search_fit(run, trace), trace)
+
+
+def _with_search_fit(run: RunMetrics, trace: "Trace") -> RunMetrics:
+    """Return a run with the facts that follow from its measured links."""
+    trial, links = trace.trial, (run.target.all_reduce, measure_broadcast(trace))
+    is_near = search_fit.is_near_search(trial, run.traffic.model_bytes or 0, *links)
+    needed = 0.0 if run.reached else formula.predict_missed_epochs(trial, *links)
+    info = dataclasses.replace(run.trial, is_near_search=is_near, needed_epochs=needed)
+    return dataclasses.replace(run, trial=info)
 
 
 def run_without_trace(

@@ -23,6 +23,9 @@ SWEEP_MEAN_DELAY = " (mean 50 %)"
 
 NO_SLOWDOWN = NoSlowdown.display_name
 
+ONE_RANK, ONE_NODE = "one rank", "one node"
+"""The stragglers in a slowdown's name, if they are these."""
+
 ACCUMULATION_PART = "accumulation "
 """The start of the part of a label in which the forms of one row may differ."""
 
@@ -278,7 +281,12 @@ def name_slowdowns(trials: Sequence[TrialInfo]) -> dict[str, str]:
 def name_slowdown(trial: TrialInfo) -> str:
     """Return "one rank 10 times slower", followed by any slow links and failures."""
     failures = labels.failure_settings(trial.factors)
-    return naming.name_slowdown(_read_slowdown(trial), failures) or trial.slowdown
+    spec = _read_slowdown(trial)
+    name = naming.name_slowdown(spec, failures) or trial.slowdown
+    per_node = trial.ranks // max(trial.nodes, 1)
+    if 1 < per_node < trial.ranks and tuple(spec.ranks) == tuple(range(per_node)):
+        return name.replace(f"{per_node} ranks", ONE_NODE, 1)
+    return name
 
 
 def _read_slowdown(trial: TrialInfo) -> SlowdownSpec:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from dsgd_bench.analysis.aggregation import summarize
+from dsgd_bench.analysis.metrics.broadcast_time import measure_broadcast
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io.trial_folder import TrialFolder
@@ -27,7 +28,8 @@ class Timing(NamedTuple):
 
     `group` is the part of a step that the transfers within a worker take, and
     `epoch_samples` the size of the training set. If it `is_disturbed`, other processes
-    have delayed the ranks, and the times can be several times too long.
+    have delayed the ranks, and the times can be several times too long. `broadcast` is
+    as in `measure_broadcast`.
     """
 
     step: float
@@ -37,6 +39,7 @@ class Timing(NamedTuple):
     group: float = 0.0
     epoch_samples: float = 1.0
     is_disturbed: bool = False
+    broadcast: float = 0.0
 
 
 class Probe(NamedTuple):
@@ -72,6 +75,7 @@ def read_probe(folder: TrialFolder) -> Probe:
     all_reduce = run.target.all_reduce
     timing = Timing(step, gradient, update, all_reduce, group, trace.epoch_samples)
     timing = timing._replace(is_disturbed=bool(run.times.disturbance))
+    timing = timing._replace(broadcast=measure_broadcast(trace))
     return Probe(run, timing, bool(has_stalled))
 
 

@@ -23,9 +23,10 @@ class OmissionReason(str):
     Attributes
     ----------
     cause : str
-        ``memory``, ``traffic``, ``placement``, ``size`` or ``pilot``.
+        ``memory``, ``traffic``, ``placement``, ``size``, ``pilot``, or a cause below.
     round_seconds : float
-        Time of one round of the trial's traffic if that is the cause, and otherwise 0.
+        Time of one round of the trial's traffic if that is the cause. With
+        `HOPELESS_CAUSE`, it is the predicted time to target, and otherwise 0.
     """
 
     __slots__ = ("cause", "round_seconds")
@@ -74,6 +75,9 @@ class OmissionReason(str):
 
 FAILURE_CAUSE = "failure"
 """The cause of a rival that has never finished a run."""
+
+HOPELESS_CAUSE = "hopeless"
+"""The cause of a rival that would need far too many samples to train it."""
 
 CLEARLY_FASTER = "is clearly faster"
 """The end of the reason for a form that loses to its row's other group size."""

@@ -38,6 +38,9 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         Whether probes of a few steps choose each row's accumulation and number format
         with large messages, so that the other forms are not trained. `contenders` and
         ``study.load_all_sizes`` imply it.
+    best_only : bool
+        Whether each rival trains only in the form that its probes predict to be best,
+        and not at all if it would be hopelessly slow. Plain DDP then trains too.
     large_problem : bool
         Like `large_model`, but the algorithms also run without these forms, and probes
         decide which of them train. Commands set it if the model may load the links.
@@ -52,7 +55,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
         default, and they race; false trains every row once. For the digits, true keeps
         those that probes predict to be within 1.15 of the best of their side.
     always : tuple of str
-        The algorithms that `contenders` never omits. ``--add`` lists its own.
+        The algorithms that are never omitted. ``--add`` lists its own.
     multiplies : bool
         Whether `accumulation` lists multiples of ``compute.accumulation``, which
         otherwise rules out other values. A workload that accumulates sets it.
@@ -64,6 +67,7 @@ class FormsSpec(Struct, frozen=True, forbid_unknown_fields=True):
     large_model: bool = False
     grow_budget: bool = False
     probe: bool = False
+    best_only: bool = False
     large_problem: bool = False
     model_bytes: ByteCount = 0
     plain: Literal["none", "slowdowns", "all"] = "none"

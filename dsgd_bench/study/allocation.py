@@ -169,8 +169,9 @@ def count_job_gpus(machine: Machine) -> int:
 
 
 def needs_own_gpus(trial: Trial) -> bool:
-    """Return whether a trial times its gradients on GPUs, so that sharing matters."""
-    return trial.compute.device == "cuda" and trial.compute.mode == "measured"
+    """Return whether a trial times its GPUs, so that sharing them matters."""
+    is_timed = trial.compute.mode == "measured" or bool(trial.protocol)
+    return trial.compute.device == "cuda" and is_timed
 
 
 def _list_slots(trial: Trial, machine: Machine) -> tuple[int, ...]:

@@ -103,6 +103,7 @@ def read_experiment(
         candidates=tuple(candidates),
         repeats=1 + max(trial.repeat for trial in study.trials),
         selection="race" if is_raced else "contenders" if contenders else "rows",
+        keeps_best_only=bool(options and options.best_only),
         races_all_sizes=is_workload(study),
         references=tuple(references),
         target_steps=target_steps,
@@ -113,7 +114,8 @@ def read_experiment(
         max_repeats=0 if is_raced else max_repeats,
         row_keys=row_keys,
     )
-    return _with_ddp(experiment, study) if is_raced else experiment
+    has_ddp = is_raced or experiment.keeps_best_only
+    return _with_ddp(experiment, study) if has_ddp else experiment
 
 
 def _with_ddp(experiment: Experiment, study: Study) -> Experiment:
@@ -122,7 +124,8 @@ def _with_ddp(experiment: Experiment, study: Study) -> Experiment:
     for members in group_by(experiment.candidates, experiment.identify_condition):
         is_largest = members[0].mpi_ranks == experiment.largest_size
         has_race = is_largest or experiment.races_all_sizes
-        trials = plain_ddp.add(members, study.tables) if has_race else members
+        has_ddp = has_race or experiment.keeps_best_only
+        trials = plain_ddp.add(members, study.tables) if has_ddp else members
         raced += trials
         if experiment.races_all_sizes:
             hooks += powersgd_hook.list_hooks(trials, problem_cache.outline_problem)

@@ -10,7 +10,7 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import stand_in
 from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
-from dsgd_bench.config.cells import forms, requests, scaling, throttle
+from dsgd_bench.config.cells import forms, gpu_sweep, requests, scaling, throttle
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.overrides.model_options import DILUTED
 from dsgd_bench.config.standard import benchmark_targets
@@ -57,6 +57,8 @@ class Site:
         Whether the command runs or submits the study, unlike ``plan`` or ``status``.
     results : Path or None
         The parent of the study's results folder, if the command has one.
+    ranks : sequence of int
+        The only sizes that will run, if ``--ranks`` names any.
     """
 
     machine: Machine
@@ -67,6 +69,7 @@ class Site:
     cluster: Cluster = DEFAULT_CLUSTER
     trains: bool = True
     results: Path | None = None
+    ranks: Sequence[int] = ()
 
 
 def prepare_study(
@@ -99,15 +102,9 @@ def prepare_study(
         machine = requested_gpus.add_job_gpus(machine)
 
     if is_measured:
-        if site.trains:
-            is_new_job = site.nodes_of == "machine"
-            requested_gpus.check_job_uses_gpus(study, machine, is_new_job=is_new_job)
-        study = requested_gpus.measure_on_gpus(study, machine)
-        if fits_hardware:
-            study = _fit_to_hardware(study, site, machine)
+        study = _fit_to_device(study, site, machine, fits_hardware=fits_hardware)
         if (site.nodes_of == "job" or machine.local) and not site.rank_nodes:
             study = allocation.fit_groups(study, machine)
-        study = requested_gpus.use_job_gpus(study, machine)
         job_fit.check_precision(study)
     if fits_hardware:
         study = _keep_contenders_size(study)
@@ -145,6 +142,8 @@ def _fit_critical_batch(study: Study, site: Site) -> Study:
 
 def _describe_critical_batch(study: Study) -> str:
     """Return how a written critical batch was read, since its unit is easily wrong."""
+    if all(gpu_sweep.is_gpt2(trial.flat()) for trial in study.trials):
+        return f"on GPUs, the sweep imitates {gpu_sweep.GPT2}"
     diluted = {}
     for trial in study.trials:
         if trial.problem.kind == DILUTED:
@@ -246,12 +245,23 @@ def _skip_oversized(study: Study, site: Site) -> Study:
     return requests.with_omissions(fitted, subjects, reason)
 
 
+def _fit_to_device(
+    study: Study, site: Site, machine: Machine, *, fits_hardware: bool
+) -> Study:
+    moved = requested_gpus.choose_device(study, site)
+    fitted = _fit_to_hardware(moved, site, machine) if fits_hardware else moved
+    if moved is not study and site.trains:
+        limit = _find_gpu_limit(fitted, site, machine)
+        requested_gpus.check_own_gpus(fitted, site.ranks, limit)
+    return fitted
+
+
 def _fit_to_hardware(study: Study, site: Site, machine: Machine) -> Study:
     if not size_fit.has_open_sizes(study):
         return study
     if size_fit.uses_gpus(study):
         limit = _find_gpu_limit(study, site, machine)
-        if not limit or limit.ranks < size_fit.MIN_RANKS:  # a warning follows
+        if not limit:
             return study
         sizes, reason = size_fit.fit_sizes(study, limit.ranks, "a GPU")
         if limit.remedy:

@@ -18,6 +18,7 @@ from dsgd_bench.config import (
     networks,
     nodes,
     shipped,
+    sweep,
     tuned,
 )
 from dsgd_bench.config.cells import candidates, node_forms
@@ -33,7 +34,7 @@ from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec.machine import Machine, MachineFile
 from dsgd_bench.spec.request import AnyStudy, Request
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, loader, plan, preparation
+from dsgd_bench.study import allocation, loader, plan, preparation, requested_gpus
 from dsgd_bench.study.preparation import NodesOf, Site
 from dsgd_bench.study.reuse import review
 
@@ -99,7 +100,7 @@ def resolve(request: Request, job: JobFacts = NO_JOB) -> Resolution:
 
     # The options become overrides. They include the network, on which forms depend.
     request = options.select_sweep_size(request)
-    source, tables = _open_study(request.study)
+    source, tables, site = _choose_sweep(request, *_open_study(request.study), site)
     overrides = options.list_overrides(request, tables)
     if tables and command in ("simulate", "tune"):
         cluster, overrides = cluster_keys.settle_network(
@@ -165,6 +166,7 @@ def describe_site(request: Request, job: JobFacts = NO_JOB) -> Site:
         cluster=cluster,
         trains=request.command in ("run", "submit"),
         results=None if request.command == "plan" else request.results,
+        ranks=request.ranks,
     )
 
 
@@ -217,6 +219,33 @@ def _open_study(source: AnyStudy) -> tuple[AnyStudy, Table]:
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
     return StudyFile(path, tables), tables
+
+
+def _choose_sweep(
+    request: Request, source: AnyStudy, tables: Table, site: Site
+) -> tuple[AnyStudy, Table, Site]:
+    """Return the sweep for GPUs if the site calls for it, with one rank for each."""
+    if "tune" not in tables:  # every sweep names its protocol there
+        return source, tables, site
+    path = source.path if isinstance(source, StudyFile | Study) else Path()
+    changes = options.read_changes(request)
+    chosen = requested_gpus.choose_sweep(tables, changes, path, site)
+    if not chosen:
+        return source, tables, site
+    sizes = dict(sweep.leaves(changes))
+    has_nodes = ("study", "nodes") in sizes or sizes.get(
+        ("study", "ranks")
+    ) == nodes.ALL
+    if has_nodes and (ranks := requested_gpus.count_default_ranks(site)):
+        machine = structs.replace(site.machine, ranks_per_node=ranks)
+        site = replace(site, machine=machine)
+    if isinstance(source, StudyFile):
+        return StudyFile(path, chosen), chosen, site
+    if not isinstance(source, Study):
+        return chosen, chosen, site
+    if len(config.read_study(source).trials) != len(source.trials):
+        return source, tables, site  # the caller has selected among its trials
+    return config.read_study(structs.replace(source, tables=chosen)), chosen, site
 
 
 def _expand_study(

@@ -1,4 +1,4 @@
-"""The default sizes of a sweep that measures its gradients, fitted to the hardware.
+"""The default sizes of a sweep that measures its hardware, fitted to it.
 
 Ranks that share a core or a GPU wait for each other, which decides the ranking.
 """
@@ -150,12 +150,17 @@ def describe_sharing(study: Study, limit: GpuLimit | None) -> str:
     )
 
 
-def has_open_sizes(study: Study) -> bool:
-    """Return whether a study measures its gradients, at sizes that no user wrote."""
+def has_default_sizes(study: Study) -> bool:
+    """Return whether a study is a shipped sweep, at sizes that no user wrote."""
     is_shipped = study.path.stem in SWEEPS and shipped.is_shipped_study(study.path)
-    if study.has_named_sizes or not is_shipped:
-        return False
-    return all(x.compute.mode == "measured" and not x.network for x in study.trials)
+    return is_shipped and not study.has_named_sizes
+
+
+def has_open_sizes(study: Study) -> bool:
+    """Return whether such a study measures its gradients, or uses real GPUs."""
+    trials = study.trials
+    is_measured = all(x.compute.mode == "measured" and not x.network for x in trials)
+    return has_default_sizes(study) and (is_measured or uses_gpus(study))
 
 
 def count_ranks_in_job(places: Sequence[LocalPlacement]) -> int:

@@ -52,6 +52,8 @@ class Experiment:
     selection : str
         Whether the best form of all ``rows`` trains, only those of the ``contenders``,
         or the candidates ``race``.
+    keeps_best_only : bool
+        Whether each rival of the ``rows`` trains in one form, unless it is hopeless.
     races_all_sizes : bool
         False if only the largest size races, and the others take its learning rates.
     references : tuple of Reference
@@ -77,6 +79,7 @@ class Experiment:
     hooks: tuple[Trial, ...] = ()
     repeats: int = 1
     selection: Literal["rows", "contenders", "race"] = "rows"
+    keeps_best_only: bool = False
     races_all_sizes: bool = True
     references: tuple[Reference, ...] = ()
     target_steps: int = 0

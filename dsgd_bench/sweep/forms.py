@@ -35,6 +35,8 @@ class Form:
         Predicted seconds per sample.
     samples : float
         Predicted samples to the target; infinite for a miss.
+    hopeless_samples : float
+        The formula's samples to the target, if they are too many to train; else 0.
     max_samples : float
         The longest budget that a race may give it.
     transfer_ratio : float or None
@@ -53,6 +55,7 @@ class Form:
     family: str
     pace: float
     samples: float
+    hopeless_samples: float = 0.0
     max_samples: float = math.inf
     transfer_ratio: float | None = None
     exposed_ratio: float = 0.0

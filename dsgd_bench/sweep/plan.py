@@ -107,10 +107,11 @@ def _decide(
             levels[*place, side] = level
         return entries
 
-    is_thinned = experiment.selection == "contenders"
-    chosen, omitted = (
-        selection.select_contenders if is_thinned else selection.select_rows
-    )(forms)
+    if experiment.selection == "contenders":
+        chosen, omitted = selection.select_contenders(forms)
+    else:
+        is_brief = experiment.keeps_best_only
+        chosen, omitted = selection.select_rows(forms, keeps_best_only=is_brief)
     trials = []
     for form in chosen:
         trial, level = form.trial, levels.get((*place, form.is_all_reduce), 0)

@@ -14,7 +14,13 @@ from msgspec import structs
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.algorithms.facts import evaluate_amount
 from dsgd_bench.analysis.probe_timing import Timing
-from dsgd_bench.config.cells import form_choice, protocols, search_fit, searches
+from dsgd_bench.config.cells import (
+    form_choice,
+    formula,
+    protocols,
+    search_fit,
+    searches,
+)
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
 from dsgd_bench.slowdowns.kinds import MODELED_SLOWDOWNS
 from dsgd_bench.spec import communication
@@ -139,6 +145,9 @@ def _probe_family(
             width, count = _name_form(trial)
             probed = [own for name, own in timings if name == width and own <= count]
             if probed and (timing := timings[width, max(probed)]):
+                # Only a probe whose steps are shorter than a broadcast has timed one.
+                alike = [x for (name, _), x in timings.items() if x and name == width]
+                timing = timing._replace(broadcast=max(x.broadcast for x in alike))
                 forms.append(
                     _predict(trial, timing, max(probed), experiment, calibration)
                 )
@@ -203,7 +212,7 @@ def _predict(
     family, gradient = identify_family(trial), timing.gradient / probed_count
     condition = experiment.identify_condition(trial)
     linked = _with_measured_links(trial, timing, gradient, is_own=bool(calibration))
-    max_samples = math.inf
+    max_samples, hopeless_samples = math.inf, 0.0
     if calibration:
         trial = priors.apply_calibration(trial, linked, calibration, experiment)
         samples = priors.predict_samples(linked, calibration)
@@ -219,6 +228,10 @@ def _predict(
         )
         protocol = protocols.find_for(trial) if trial.protocol else None
         samples = form_choice.predict_samples(linked, protocol) * timing.epoch_samples
+        if samples == math.inf and protocol and protocol.has_formula:
+            kind = searches.find_search_kind(linked)
+            search = formula.derive_search(linked, kind, may_miss=False)
+            hopeless_samples = search.epochs * timing.epoch_samples if search else 0.0
 
     transfer_ratio, exposed_ratio = None, 0.0
     unit = search_fit.count_transfers(trial) * gradient
@@ -234,6 +247,7 @@ def _predict(
         family,
         pace=_predict_pace(trial, timing, probed_count),
         samples=samples,
+        hopeless_samples=hopeless_samples,
         max_samples=max_samples,
         transfer_ratio=transfer_ratio,
         exposed_ratio=exposed_ratio,
@@ -259,7 +273,7 @@ def _with_measured_links(
     trial = structs.replace(
         trial, compute=structs.replace(trial.compute, seconds=seconds)
     )
-    ratio = search_fit.infer_transfer_ratio(trial, timing.all_reduce)
+    ratio = search_fit.infer_transfer_ratio(trial, timing.all_reduce, timing.broadcast)
     links = SlowLinksSpec(seconds=ratio * seconds, bandwidth=math.inf)
     slowdown = structs.replace(trial.slowdown, links=links)
     return structs.replace(trial, network=None, slowdown=slowdown)

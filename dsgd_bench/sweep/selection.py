@@ -9,7 +9,14 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.config.cells.forms import MIN_LOADED_RATIO
-from dsgd_bench.io.omission_reason import CLEARLY_FASTER, IDLE_LINKS, NO_PREDICTION
+from dsgd_bench.io.omission_reason import (
+    CLEARLY_FASTER,
+    HOPELESS_CAUSE,
+    IDLE_LINKS,
+    NO_PREDICTION,
+    OmissionReason,
+)
+from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.sweep.forms import Form, group_by, sort_by_time
 from dsgd_bench.sweep.stages import Omitted
@@ -29,8 +36,11 @@ class Selection(NamedTuple):
     omitted: list[Omitted]
 
 
-def select_rows(forms: Sequence[Form]) -> Selection:
-    """Select the best form of each family of a condition, unless it clearly loses."""
+def select_rows(forms: Sequence[Form], *, keeps_best_only: bool = False) -> Selection:
+    """Select the best form of each family of a condition, unless it clearly loses.
+
+    With `keeps_best_only`, a rival trains in one form at most.
+    """
     best = []
     for family in group_by(sort_by_time(forms), lambda form: form.family):
         trial = family[0].trial
@@ -38,11 +48,15 @@ def select_rows(forms: Sequence[Form]) -> Selection:
         averages = any(x.when == "random-delays" and x.accumulates for x in facts.forms)
         count = TRAINED_UNDER_DELAYS if averages and slowdown_facts(trial).random else 1
         best += family[:count]
+    if keeps_best_only:
+        best += [x for x in forms if x.trial.cell.is_plain_ddp and x not in best]
 
     selection, idle = Selection([], []), _list_idle(best)
     for form in best:
         if form in idle:
             selection.omitted.append(Omitted(form.trial, IDLE_LINKS))
+        elif keeps_best_only and (omitted := _omit_rival(form, forms)):
+            selection.omitted.append(omitted)
         elif faster := _find_faster_group_size(form, best):
             name = (
                 node_forms.NAME
@@ -82,6 +96,27 @@ def explain_omission(form: Form, best: Form) -> Omitted:
     ratio = form.seconds / best.seconds
     detail = f"probes predict {ratio:.2f} times the time of the best {side}"
     return form.omit(detail + doubt)
+
+
+def _omit_rival(form: Form, forms: Sequence[Form]) -> Omitted | None:
+    """Return the record that a rival's form is not its best one, or is hopeless."""
+    if form.is_all_reduce or form.trial.origins.get("rate") != "formula":
+        return None
+    row = [other for other in forms if other.trial.cell.row == form.trial.cell.row]
+    if sort_by_time(row)[0].seconds < math.inf or not form.hopeless_samples:
+        is_best = form is sort_by_time(row)[0]
+        detail = f"probes predict that another form {CLEARLY_FASTER}"
+        return None if is_best else form.omit(detail)
+
+    best = min(row, key=lambda other: other.hopeless_samples * other.pace)
+    if form.family != best.family:
+        return form.omit(f"probes predict that another form {CLEARLY_FASTER}")
+    if form.is_required or form.trial.origins["budget"] == "written":
+        return None
+    seconds, kind = best.hopeless_samples * best.pace, best.trial.algorithm.kind
+    detail = f"probes predict {format_roughly(seconds)}; --add {kind} trains it"
+    reason = OmissionReason.create(HOPELESS_CAUSE, detail, seconds)
+    return Omitted(best.trial, reason)
 
 
 def _list_idle(forms: Sequence[Form]) -> list[Form]:

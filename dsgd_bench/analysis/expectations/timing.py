@@ -41,6 +41,8 @@ SLOW_LINK_RATIO = 0.1
 """Ratio of transfer to gradient time above which links count as slow."""
 OVERLAP_TOLERANCE = 0.1
 """Relative noise tolerance when overlapped and sequential exchanges are compared."""
+MIN_COMPUTE_FRACTION = 0.5
+"""Share of its undisturbed time below which all-reduce is bound by the network."""
 MIN_DECISIVE_FACTOR = 4.0
 """Slowdown factor from which better convergence should not make up for waiting."""
 
@@ -208,12 +210,22 @@ def check_random_delays(
     ]
     for summary in randomly_delayed:
         forms = _list_references(summary, summaries)
-        reference = next(filter(None, (x.relative_to_baseline for x in forms)), None)
-        if summary.relative_to_baseline is None or reference is None:
+        form = next((x for x in forms if x.relative_to_baseline), None)
+        own, reference = (
+            summary.relative_to_baseline,
+            form and form.relative_to_baseline,
+        )
+        if not (own and reference and form and form.baseline):
             yield not_checked(summary, "needs AllReduce-SGD and runs without slowdown")
             continue
-        ratio = summary.relative_to_baseline.value / reference.value
-        yield check_range(summary, ratio, high=1 + OVERLAP_TOLERANCE)
+        finding = check_range(
+            summary, own.value / reference.value, high=1 + OVERLAP_TOLERANCE
+        )
+        # Delays lengthen only the gradients, so a slow network hides them.
+        is_hidden = form.baseline.shares.get("compute", 1.0) < MIN_COMPUTE_FRACTION
+        if is_hidden and finding.verdict != HOLDS:
+            finding = not_checked(summary, "AllReduce-SGD mostly waits for the network")
+        yield finding
     if claiming and not randomly_delayed:
         yield not_checked(None, "none of these algorithms ran with a random slowdown")
 

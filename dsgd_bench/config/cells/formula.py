@@ -53,6 +53,10 @@ HOPELESS_FACTOR = 20
 """A row that needs this many times all-reduce's least samples on the same ranks gets
 only all-reduce's budget, and misses the target."""
 
+PLAIN_DIGITS_FACTOR = 1.5
+"""DASGD's epochs on loaded links in the searches of the plain digits, over the
+formula's without dilution."""
+
 
 class Constants(NamedTuple):
     """An algorithm's terms of the formula, and the lowest momentum that it needs."""
@@ -74,8 +78,11 @@ CONSTANTS = {
 }
 
 
-def derive_search(trial: Trial, kind: str) -> Search | None:
-    """Return the settings for a trial as a search, if the formula has its `kind`."""
+def derive_search(trial: Trial, kind: str, *, may_miss: bool = True) -> Search | None:
+    """Return the settings for a trial as a search, if the formula has its `kind`.
+
+    Unless it `may_miss`, a hopeless row gets all the epochs that it needs.
+    """
     if kind not in CONSTANTS:
         return None
     ranks, count = trial.ranks, trial.compute.accumulation
@@ -85,18 +92,54 @@ def derive_search(trial: Trial, kind: str) -> Search | None:
     if ratio is None and trial.compute.parameters:
         # On unknown links, each accumulation assumes a load at which it would be best.
         ratio = count * count / 2 / max(1, ranks - 1)
-    return derive_at_size(trial, kind, ranks, count, ratio or protocols.SMALL_RATIO)
+    ratio = ratio or protocols.SMALL_RATIO
+    return derive_at_size(trial, kind, ranks, count, ratio, may_miss=may_miss)
+
+
+def predict_missed_epochs(
+    trial: Trial, all_reduce_seconds: float | None, broadcast_seconds: float
+) -> float:
+    """Return the epochs that a broadcast needs, if they exceed its budget; else 0.
+
+    The measured seconds describe unknown links. Only the sweep's own settings have a
+    prediction.
+    """
+    kind, sources = trial.algorithm.kind, set(trial.origins.values())
+    is_searched = trial.tuning and trial.origins.get("rate") in ("searched", "formula")
+    if not (is_searched and trial.protocol and "written" not in sources):
+        return 0.0
+    if kind not in CONSTANTS or not ALGORITHMS[kind].loses_messages:
+        return 0.0
+    ratio = search_fit.find_transfer_ratio(trial, protocols.MODEL_BYTES)
+    if ratio is None and trial.compute.parameters and trial.compute.seconds:
+        seconds = all_reduce_seconds or 0.0
+        ratio = search_fit.infer_transfer_ratio(trial, seconds, broadcast_seconds)
+    if not ratio:
+        return 0.0
+    size = trial.ranks, trial.compute.accumulation
+    epochs = derive_at_size(trial, kind, *size, ratio, may_miss=False).epochs
+    if not protocols.find_for(trial).has_formula:
+        epochs *= PLAIN_DIGITS_FACTOR
+    return epochs if epochs > (trial.budget.epochs or math.inf) else 0.0
 
 
 def derive_at_size(
-    trial: Trial, kind: str, ranks: int, accumulation: int, transfer_ratio: float = 0.0
+    trial: Trial,
+    kind: str,
+    ranks: int,
+    accumulation: int,
+    transfer_ratio: float = 0.0,
+    *,
+    may_miss: bool = True,
 ) -> Search:
     """Return the settings for the problem and the slowdown of a trial, at any size.
 
     The arguments count the trial's workers, their micro-batches and gradient times.
     """
     settings = trial.problem.settings
-    samples = count_samples(settings["critical_batch"], settings["model_batch"])
+    samples = DIGITS_TRAINING_SAMPLES
+    if "critical_batch" in settings:
+        samples = count_samples(settings["critical_batch"], settings["model_batch"])
     dilution = samples / DIGITS_TRAINING_SAMPLES
     real_batches = accumulation * trial.problem.batch / RANK_BATCH / dilution
     constants = CONSTANTS[kind]
@@ -127,7 +170,7 @@ def derive_at_size(
 
     least = CONSTANTS["allreduce"].least
     baseline_batches = math.hypot(accumulation * noise, least)
-    is_hopeless = delay * accumulation > HOPELESS_FACTOR * baseline_batches
+    is_hopeless = may_miss and delay * accumulation > HOPELESS_FACTOR * baseline_batches
     if is_hopeless:
         steps = math.hypot(noise, least)
     epochs = steps * ranks * accumulation * trial.problem.batch / samples

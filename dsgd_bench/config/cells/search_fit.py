@@ -40,13 +40,20 @@ def find_transfer_ratio(trial: Trial, model_bytes: float = 0) -> float | None:
     return seconds / trial.compute.seconds
 
 
-def infer_transfer_ratio(trial: Trial, all_reduce_seconds: float) -> float:
-    """Return the ratio that a measured all-reduce of the whole model implies."""
+def infer_transfer_ratio(
+    trial: Trial, all_reduce_seconds: float, broadcast_seconds: float = 0.0
+) -> float:
+    """Return the ratio that a measured all-reduce of the whole model implies.
+
+    An all-reduce uses all NICs of a node, but a worker's messages use one. If the
+    trial's own broadcast to the other workers shows slower links, these count.
+    """
     fraction = communication.sent_fraction(
         trial.algorithm.settings, trial.problem.dtype
     )
-    seconds = all_reduce_seconds / count_transfers(trial)
-    return fraction * seconds / trial.compute.seconds
+    seconds = fraction * all_reduce_seconds / count_transfers(trial)
+    seconds = max(seconds, broadcast_seconds / max(1, trial.ranks - 1))
+    return seconds / trial.compute.seconds
 
 
 def count_transfers(trial: Trial) -> float:
@@ -74,7 +81,10 @@ def compare_delays(trial: Trial, ratio: float, other_ratio: float) -> float:
 
 
 def is_near_search(
-    trial: Trial, model_bytes: float = 0, all_reduce_seconds: float | None = None
+    trial: Trial,
+    model_bytes: float = 0,
+    all_reduce_seconds: float | None = None,
+    broadcast_seconds: float = 0.0,
 ) -> bool:
     """Return False if a trial's batch or ratio is known to be far from its search's.
 
@@ -92,7 +102,7 @@ def is_near_search(
     ratio = find_transfer_ratio(trial, model_bytes)
     is_emulated = trial.compute.parameters and trial.compute.seconds
     if ratio is None and is_emulated and all_reduce_seconds:
-        ratio = infer_transfer_ratio(trial, all_reduce_seconds)
+        ratio = infer_transfer_ratio(trial, all_reduce_seconds, broadcast_seconds)
     if ratio is None:
         return True
     return compare_delays(trial, ratio, trial.tuning.transfer_ratio) <= MAX_DELAY_FACTOR

@@ -39,7 +39,7 @@ def with_added_algorithms(tables: Table, overrides: Table) -> Table:
     if not tables["benchmark"] and "size" not in tables:  # it is an ordinary study
         del tables["benchmark"]
     forms = tables.get("forms")
-    if isinstance(forms, dict) and forms.get("contenders"):
+    if isinstance(forms, dict) and (forms.get("contenders") or forms.get("best_only")):
         kinds = [*as_list(forms.get("always", [])), *(x["kind"] for x in added)]
         tables["forms"] = forms | {"always": kinds}
     return tables

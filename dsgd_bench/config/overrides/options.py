@@ -82,6 +82,13 @@ def list_overrides(request: Request, tables: Table) -> list[str]:
     return _list_for_training(request, tables)
 
 
+def read_changes(request: Request) -> Table:
+    """Return the keys that a request sets in a study that trains, as nested tables."""
+    overrides = _format_changes(request.changes, BENCHMARK_KEYS | STUDY_KEYS)
+    sizes = {"study.ranks": list(request.ranks)} if request.ranks else {}
+    return sweep.override(sweep.override({}, overrides), sizes)
+
+
 def _list_for_benchmark(changes: Sequence[str | Option], given: Given) -> list[str]:
     for flag, key in ("--algorithms", "algorithm"), ("--slowdowns", "slowdown"):
         if flag in given:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from dsgd_bench.config import naming, study_keys, sweep
+from dsgd_bench.config.groups import NODE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec import argument_types, schema
@@ -19,7 +20,7 @@ from dsgd_bench.spec.trial import SlowdownSpec
 NONE, DELAYS, LARGE = "none", "delays", "large-messages"
 
 SYNTAX = (
-    f"{NONE}, a straggler's factor such as 4x, {DELAYS}, their mean as in "
+    f"{NONE}, a straggler's factor such as 4x or node:4x, {DELAYS}, their mean as in "
     f"{DELAYS}:20%, {LARGE}, a link rate such as 1Gbit, or a condition's name"
 )
 
@@ -40,6 +41,10 @@ MAX_NAME_PARTS = 4
 _FACTOR = re.compile(r"(\d+(?:\.\d+)?)[xX\N{MULTIPLICATION SIGN}]")
 _PRINTED_FACTOR = re.compile(
     r"one rank (\d+(?:\.\d+)?)(?: times|x) slower",
+    re.IGNORECASE,
+)
+_NODE_FACTOR = re.compile(
+    r"(?:node:|one node )(\d+(?:\.\d+)?)(?:[x\xd7]| times slower)",
     re.IGNORECASE,
 )
 _MEAN_DELAY = re.compile(
@@ -89,6 +94,7 @@ def read_names(
     """
     selection, own = Selection(), _name_tables(slowdowns)
     slows_several = any(re.match(r"\w+ ranks .* slower", name) for name in own)
+    slows_several |= any(entry.get("ranks") == NODE for entry in slowdowns)
     start = 0
     while start < len(names):
         name, count = _join_parts(names[start : start + MAX_NAME_PARTS], own)
@@ -97,8 +103,11 @@ def read_names(
             name = name.replace("\N{MULTIPLICATION SIGN} slower", " times slower")
         if name in conditions:
             selection.conditions.add(name)
-        elif keyword := KEYWORDS.get(schema.fold_name(name)):
+        elif keyword := find_keyword(name):
             selection.keywords.add(keyword)
+        elif match := _NODE_FACTOR.fullmatch(name):
+            table = STRAGGLER | {"ranks": NODE, "factor": float(match[1])}
+            selection.tables.append(table)
         elif (match := _PRINTED_FACTOR.fullmatch(name)) and slows_several:
             selection.tables += own.get(name, [STRAGGLER | {"factor": float(match[1])}])
         elif name in own and not match:  # one rank's factor counts as "4x" does
@@ -112,6 +121,11 @@ def read_names(
                 f"not a slowdown: give {SYNTAX}"
             )
     return selection
+
+
+def find_keyword(name: str) -> str | None:
+    """Return the one of the `KEYWORDS` that a name stands for, if any."""
+    return KEYWORDS.get(schema.fold_name(name))
 
 
 def _join_parts(parts: Sequence[str], own: Collection[str]) -> tuple[str, int]:

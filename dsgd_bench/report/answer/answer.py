@@ -13,10 +13,11 @@ To add a line to the answer:
 4. Add a test in ``tests/unit/report/answer``. If the note is not self-explanatory,
    describe it in ``docs/getting-started/first-sweep.md``.
 
-The existing lines are worded elsewhere: the opening in `finding`, the sizes in
-`scaling`, the times in `main_table`, their caption, the method and the model in
-`setup`, each condition's result in `result_lines`, the code to paste in `training`, and
-the lines that begin with ``!`` in `report.warnings.checks`.
+The existing lines are worded elsewhere: the opening in `finding`, the grid in
+`winner_grid`, the slowdowns' costs in `costs`, the sizes in `scaling`, the times in
+`main_table`, their caption, the method and the model in `setup`, each condition's
+result in `result_lines`, the code to paste in `training`, and the lines that begin with
+``!`` in `report.warnings.checks`.
 """
 
 from collections.abc import Sequence
@@ -25,8 +26,9 @@ from dataclasses import replace
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis, Outcome
 from dsgd_bench.analysis.decision.verdict import TO_TARGET
-from dsgd_bench.io.phrases import join_first
+from dsgd_bench.io.phrases import join_first, pluralize
 from dsgd_bench.report.answer import (
+    costs,
     crossover,
     finding,
     main_table,
@@ -40,6 +42,7 @@ from dsgd_bench.report.answer import (
     table,
     training,
     verdict,
+    winner_grid,
 )
 from dsgd_bench.report.answer.grid import Column, choose_headline
 from dsgd_bench.report.answer.overview import Note, Overview, ResultText
@@ -100,6 +103,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
 
     code, further_code = training.list_notes(shown)
     opening = scaling.find_opening(columns)
+    has_winners = winner_grid.has_grid(columns)
     brief = [*_list_notes(columns, shown, opening), *code]
     caveats = [
         verdict.describe_short_runs([column.verdict for column in columns]),
@@ -107,7 +111,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         setup.describe_host_arithmetic(shown),
     ]
     return Overview(
-        lead=finding.describe_finding(shown),
+        lead=_describe_lead(columns, shown),
         answer_tables=(
             ReportTable(tuple(header), tuple(lines)),
             main_table.build_table(shown),
@@ -125,8 +129,19 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         brief_notes=len(brief),
         caveats=tuple(filter(None, caveats)),
         has_grid=True,
+        winners=winner_grid.build_section(columns) if has_winners else None,
+        costs=costs.build_section(columns, has_grid=has_winners),
         scaling=scaling.build_section(opening) if opening else None,
     )
+
+
+def _describe_lead(columns: Sequence[Column], shown: Sequence[Column]) -> str:
+    """Return the finding, with its size if a grid of several sizes follows it."""
+    lead = finding.describe_finding(shown)
+    sizes, all_sizes = ({x.size for x in own} for own in (shown, columns))
+    if len(sizes) == 1 < len(all_sizes) and winner_grid.has_grid(columns):
+        return f"On {pluralize(shown[0].size, shown[0].unit)}: {lead}"
+    return lead
 
 
 def _split_result(place: str, column: Column) -> ResultText:
@@ -157,7 +172,9 @@ def _list_notes(
     """Return the notes of the short answer, without the scan of the `opening`."""
     opened = opening.columns if opening else ()
     opened_first = sorted(columns, key=lambda column: column not in opened)
-    found = [Note("Scaling", notes.describe_scaling(opened_first))]
+    found = []
+    if not (opening and winner_grid.has_grid(columns)):
+        found.append(Note("Scaling", notes.describe_scaling(opened_first)))
     for scan in crossover.find_scans(columns):
         if not all(point.column in opened for point in scan.points):
             found.append(Note("Scan", crossover.describe_scan(scan)))

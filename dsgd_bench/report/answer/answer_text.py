@@ -13,7 +13,7 @@ from dsgd_bench.report.answer.table import MAX_COLUMNS
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import verification
 from dsgd_bench.report.tables.renderers import table_width, wrap_cells, wrap_paragraph
-from dsgd_bench.report.tables.table import ReportColumn, ReportTable
+from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 from dsgd_bench.report.warnings.checks import CAVEAT, FAILURE_KINDS
 
 LABEL_COLUMNS = 9
@@ -44,14 +44,16 @@ def _format_grid(overview: Overview, width: int) -> list[str]:
     def wrap(text: str) -> list[str]:
         return [wrap_paragraph(text, width, indent=0)] if text else []
 
+    def format_sections(sections: Sequence[TableSection]) -> Iterator[str]:
+        for title, table, notes in sections:
+            yield from (*wrap(f"{title}:"), *times_table.render_text(table, width))
+            yield from (*wrap(" ".join(notes)), "")
+
     results, times = overview.answer_tables
-    opening = [*wrap(overview.lead), ""]
-    if overview.scaling:
-        title, sizes, notes = overview.scaling
-        opening += [*wrap(f"{title}:"), *times_table.render_text(sizes, width)]
-        opening += [*wrap(" ".join(notes)), ""]
     return [
-        *opening,
+        *wrap(overview.lead),
+        "",
+        *format_sections(overview.opening),
         *wrap(f"{overview.caption}:"),
         *times_table.render_text(times, width),
         *wrap(overview.footnote),
@@ -59,6 +61,7 @@ def _format_grid(overview: Overview, width: int) -> list[str]:
         *wrap(overview.method),
         *_format_results(results, width),
         "",
+        *format_sections(overview.closing),
         *wrap(" ".join(note.text for note in overview.setup)),
     ]
 

@@ -7,11 +7,13 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_groups
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.io.omission_reason import FAILURE_CAUSE
+from dsgd_bench.analysis.winners import median_seconds
+from dsgd_bench.config.cells import node_forms
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE, HOPELESS_CAUSE
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import omitted_rows, table
 from dsgd_bench.report.answer.grid import Column, OmittedForm
-from dsgd_bench.report.answer.names import name_baseline
+from dsgd_bench.report.answer.names import ALL_REDUCE, name_baseline
 from dsgd_bench.report.answer.race_lines import PLAIN_DDP
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec import communication
@@ -33,6 +35,8 @@ def select_rows(columns: Sequence[Column]) -> table.Rows:
     if not all("protocol" in column.trial.factors for column in columns):
         return rows
     rivals = {name: x for name, x in rows.items() if _is_rival(_first(x))}
+    if has_best_forms_only(columns):
+        rivals = _join_group_sizes(rivals)
     if _has_forms(columns):
         plain = list(map(find_plain, columns))
         best = list(map(_find_best, columns))
@@ -50,6 +54,39 @@ def select_rows(columns: Sequence[Column]) -> table.Rows:
     # The control is in the full table, and causes a warning.
     ranked = {name: x for name, x in rows.items() if not _first(x).is_control}
     return ranked or rows
+
+
+def has_best_forms_only(columns: Sequence[Column]) -> bool:
+    """Return whether plain DDP has trained without a race, as on GPUs."""
+    trials = [config.trial for column in columns for config in column.verdict.configs]
+    return any(x.cell.is_plain_ddp and not x.is_raced for x in trials)
+
+
+def name_algorithm(config: ConfigSummary) -> str:
+    """Return the name of a sweep's row, in any of its forms."""
+    if config.trial.is_all_reduce and not config.trial.cell.is_ddp_hook:
+        return ALL_REDUCE
+    return _without_groups(config.name)
+
+
+def _without_groups(name: str) -> str:
+    return name.replace(f" ({node_forms.NAME})", "").replace(f", {node_forms.NAME}", "")
+
+
+def _join_group_sizes(rows: table.Rows) -> table.Rows:
+    """Return one row for each rival, with its faster group size in each column."""
+    joined: table.Rows = {}
+    for name, configs in rows.items():
+        cells = joined.setdefault(_without_groups(name), list(configs))
+        for index, config in enumerate(configs):
+            trained = filter(None, (cells[index], config))
+            cells[index] = min(trained, key=median_seconds, default=None)
+    return joined
+
+
+def name_plain(columns: Sequence[Column]) -> str:
+    """Return the name of the rows of `find_plain`."""
+    return PLAIN_DDP if _has_plain_ddp(columns) else PLAIN
 
 
 def name_places(columns: Sequence[Column]) -> list[str]:
@@ -70,8 +107,9 @@ def name_places(columns: Sequence[Column]) -> list[str]:
 
 def build_table(columns: Sequence[Column]) -> ReportTable:
     """Return the times of `select_columns`, with a mark on our own variants."""
-    rows = table.add_untrained_rivals(columns, select_rows(columns))
-    times = table.format_table(_name_plain_forms(columns), rows)
+    named = _name_plain_forms(columns)
+    rows = table.add_untrained_rivals(named, select_rows(columns))
+    times = table.format_table(named, rows)
     by_algorithm = []
     for (name, *cells), configs in zip(times.cells, rows.values(), strict=True):
         trained = [config for config in configs if config]
@@ -106,6 +144,8 @@ def _name_plain_forms(columns: Sequence[Column]) -> list[Column]:
             form._replace(name=PLAIN) if _is_plain(form.trial) else form
             for form in column.omitted
         ]
+        if has_best_forms_only(columns):
+            omitted = [x._replace(name=_without_groups(x.name)) for x in omitted]
         renamed.append(replace(column, omitted=tuple(omitted)))
     return renamed
 
@@ -124,6 +164,12 @@ def describe_marks(columns: Sequence[Column]) -> str:
         sentences.append(
             f"{table.FEWER_SEEDS} marks a time from fewer seeds, which may be luck."
         )
+    times = [x for line in build_table(columns).cells for x in line[1:]]
+    if any(table.PREDICTED in time for time in times):
+        sentences.append(
+            f"{table.PREDICTED} marks a predicted time, which would take too long to"
+            " measure."
+        )
     if bracketed := _list_bracketed(columns, rows):
         sentences.append(omitted_rows.explain_brackets(bracketed))
     elif any(form.throughput for column in columns for form in column.omitted):
@@ -138,7 +184,7 @@ def _list_bracketed(
     rows, forms = table.add_untrained_rivals(columns, rows), []
     for index, column in enumerate(_name_plain_forms(columns)):
         for form in column.omitted:
-            if form.reason.cause == FAILURE_CAUSE:
+            if form.reason.cause in (FAILURE_CAUSE, HOPELESS_CAUSE):
                 continue
             if form.name in rows and rows[form.name][index] is None:
                 forms.append((form, column))
@@ -154,7 +200,8 @@ def _has_forms(columns: Sequence[Column]) -> bool:
 
 
 def _has_plain_ddp(columns: Sequence[Column]) -> bool:
-    return any(column.verdict.result.plain for column in columns)
+    is_timed = any(column.verdict.result.plain for column in columns)
+    return is_timed or has_best_forms_only(columns)
 
 
 def _first(configs: Sequence[ConfigSummary | None]) -> ConfigSummary:
@@ -185,7 +232,10 @@ def find_plain(column: Column) -> ConfigSummary | None:
     """Return a column's plain DDP, or else its plain all-reduce, if it ran."""
     if gain := column.verdict.result.plain:
         return gain.plain
-    return next((x for x in column.verdict.configs if _is_plain(x.trial)), None)
+    configs = column.verdict.configs
+    if has_best_forms_only([column]):
+        return next(config for config in configs if config.trial.cell.is_plain_ddp)
+    return next((config for config in configs if _is_plain(config.trial)), None)
 
 
 def _find_best(column: Column) -> ConfigSummary | None:

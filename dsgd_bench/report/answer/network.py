@@ -8,7 +8,7 @@ import msgspec
 from dsgd_bench.analysis import labels
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.tables.numbers import format_si
-from dsgd_bench.spec.network import PRESETS
+from dsgd_bench.spec.network import PCIE_STAGING, PRESETS
 
 BANDWIDTH, LATENCY = "network.inter_node.bandwidth", "network.inter_node.latency"
 
@@ -30,6 +30,13 @@ TRAFFIC_KEYS = (
 )
 """The keys of ``[network]`` that set the cost of messages. Commands set the others."""
 
+GPU_NODE = {
+    "network.rails": 1,
+    "network.staging.bandwidth": PCIE_STAGING.bandwidth,
+    "network.staging.host_rate": PCIE_STAGING.host_rate,
+}
+"""The values that go without saying: one link per node, and the usual staging."""
+
 
 def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
     """Return the preset or the values of the network, given the trials' settings.
@@ -45,7 +52,8 @@ def describe_network(settings: Sequence[Mapping[str, Any]]) -> str:
     changed = []
     if name in PRESETS:
         changed = _list_changed_keys(shared, name)
-        if not changed and BANDWIDTH in shared and LATENCY in shared:
+        has_own_links = shared.get("network.rails", 1) == PRESETS[name].rails
+        if not changed and has_own_links and BANDWIDTH in shared and LATENCY in shared:
             return f"{name} ({format_si(shared[BANDWIDTH], 'bit/s')} per link)"
 
     values = []
@@ -75,6 +83,6 @@ def _list_changed_keys(settings: Mapping[str, Any], preset: str) -> list[str]:
             if isinstance(default, msgspec.Struct):
                 default = msgspec.structs.asdict(default)
             default = default.get(part) if isinstance(default, Mapping) else None
-        if value != default:
+        if value != default and GPU_NODE.get(key) != value:
             changed.append(key)
     return changed

@@ -7,7 +7,7 @@ from itertools import pairwise
 from math import inf
 from typing import NamedTuple
 
-from dsgd_bench.analysis import labels
+from dsgd_bench.analysis import labels, stand_in
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Outcome
 from dsgd_bench.analysis.metrics.link_load import achieved_bandwidth
@@ -88,8 +88,20 @@ class Scaling:
                 return leader[1]
         return None
 
+    @property
+    def counts_throughput(self) -> bool:
+        """Whether the efficiency compares throughputs instead of times."""
+        return stand_in.is_diluted(self.columns[0].trial.factors)
+
     def efficiency(self, point: Point) -> float | None:
-        """Return the parallel efficiency: the ideal time over a point's time."""
+        """Return the parallel efficiency: the ideal time over a point's time.
+
+        The samples of the diluted digits are not the model's, and vary by seed, so
+        their efficiency is that of the throughput.
+        """
+        if self.origin and self.counts_throughput:
+            ideal = (self.origin.throughput or 0.0) * point.size / self.origin.size
+            return point.throughput / ideal if ideal and point.throughput else None
         if not (self.origin and self.origin.seconds and point.seconds):
             return None
         return self.origin.seconds * self.origin.size / (point.seconds * point.size)
@@ -226,7 +238,10 @@ def build_section(scaling: Scaling) -> TableSection:
         )
     if scaling.origin:
         size = pluralize(scaling.origin.size, first.unit)
-        notes.append(f"The efficiency compares with a linear speedup from {size}.")
+        subject = "the throughput " if scaling.counts_throughput else ""
+        notes.append(
+            f"The efficiency compares {subject}with a linear speedup from {size}."
+        )
     return TableSection(name_scaling(scaling), ReportTable(header, tuple(lines)), notes)
 
 

@@ -8,8 +8,9 @@ from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
+from dsgd_bench.config.cells import gpu_sweep
 from dsgd_bench.io.phrases import join_names, pluralize
-from dsgd_bench.report.answer import table
+from dsgd_bench.report.answer import hardware, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.names import capitalize
 from dsgd_bench.report.answer.network import describe_network
@@ -138,6 +139,7 @@ def describe_model(columns: Sequence[Column]) -> str:
     else:
         subject = f"Each of {len(problems)} problems"
     sentences = [
+        hardware.describe(rows) if "protocol" in rows[0].trial.factors else "",
         f"{subject} {_describe_gradients(plain or rows)}.",
         _describe_precision(rows),
         _describe_padding(rows, is_partial=bool(plain)),
@@ -258,8 +260,19 @@ def _describe_padding(rows: Sequence[ConfigSummary], *, is_partial: bool) -> str
     elif is_partial:
         place = "With large messages"
     else:
-        return f"To imitate a larger model, it {imitation}."
+        return _describe_imitation(rows, imitation)
     return f"{place}, it {imitation}."
+
+
+def _describe_imitation(rows: Sequence[ConfigSummary], imitation: str) -> str:
+    if not all(gpu_sweep.is_gpt2(row.trial.factors) for row in rows):
+        return f"To imitate a larger model, it {imitation}."
+    seconds = {row.trial.factors.get("compute.seconds") for row in rows}
+    origin = "That time fits an H200; " if seconds == {gpu_sweep.H200_SECONDS} else ""
+    return (
+        f"It imitates {gpu_sweep.GPT2}."
+        f" {origin}--gradient-time gives the time of your GPUs."
+    )
 
 
 def describe_host_arithmetic(columns: Sequence[Column]) -> str:

@@ -9,21 +9,24 @@ from math import inf
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.alignment import GAP
 from dsgd_bench.io.escape import printable
+from dsgd_bench.io.omission_reason import HOPELESS_CAUSE
 from dsgd_bench.report.answer.grid import MISSED, REACHED, Column, describe_outcome
 from dsgd_bench.report.answer.omitted_rows import format_prediction
 from dsgd_bench.report.tables.numbers import (
     choose_time_unit,
     format_number,
+    format_rounded,
 )
 from dsgd_bench.report.tables.renderers import wrap_paragraph
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 
 NOT_RUN = "not run"
 
-FEWER_SEEDS = "†"
+FEWER_SEEDS, PREDICTED = "†", "~"
 
 UNIT_NAMES = {"s": "seconds", "min": "minutes", "h": "hours"}
 
@@ -68,7 +71,7 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
     if any(x.verdict.result.basis not in (Basis.RUNS, Basis.RACE) for x in grid):
         runs = {len(x.compared.runs) for own in rows.values() for x in own if x}
         title += ", in one run" if runs == {1} else ", in the runs"
-    if any(column.omitted for column in grid):
+    if any(x.reason.cause != HOPELESS_CAUSE for y in grid for x in y.omitted):
         title += ", or [predicted throughput]"
 
     columns = [ReportColumn(f"{grid[0].unit}s", title, str, left=True)]
@@ -78,7 +81,12 @@ def format_table(grid: Sequence[Column], rows: Rows) -> ReportTable:
         cells = []
         for column, config in zip(grid, configs, strict=True):
             omitted = [form for form in column.omitted if form.name == name]
-            if config is None and omitted:
+            hopeless = [x.reason for x in omitted if x.reason.cause == HOPELESS_CAUSE]
+            if config is None and hopeless:
+                cells.append(
+                    _format_predicted(hopeless[0].round_seconds / unit_seconds)
+                )
+            elif config is None and omitted:
                 cells.append(format_prediction(omitted, column))
             else:
                 mark = FEWER_SEEDS if has_fewer_seeds(config, column) else ""
@@ -112,12 +120,22 @@ def format_cell(config: ConfigSummary | None, unit_seconds: float) -> str:
         # A race gives up on a row soon after the leader's time.
         seconds = min(map(config.group.find_allowed_seconds, config.group.runs))
         return f">{format_time(seconds / unit_seconds)}"
+    if config and outcome == MISSED and (needed := config.group.median(_predict_time)):
+        return f"{MISSED} ({_format_predicted(needed / unit_seconds)})"
     if config is None or outcome != REACHED:
         return outcome
     time = format_time(median_seconds(config) / unit_seconds)
     return (
         f"{time} (unranked)" if config.unfinished_phase or config.is_unstable else time
     )
+
+
+def _predict_time(run: RunMetrics) -> float | None:
+    return run.trial.needed_epochs * (run.times.per_epoch or 0.0) or None
+
+
+def _format_predicted(value: float) -> str:
+    return PREDICTED + format_rounded(value, digits=2)
 
 
 def format_time(value: float) -> str:

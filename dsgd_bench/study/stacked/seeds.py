@@ -11,13 +11,21 @@ from dsgd_bench import problems
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.analysis.corrections import OUTER_OPTIMIZERS
+from dsgd_bench.analysis.metrics.gpu_path import STAGED, find_gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.cells import search_fit
 from dsgd_bench.config.cluster import with_inter_node_link
 from dsgd_bench.config.rate_scaling import scale_optimizer
+from dsgd_bench.fabric.virtual.cpu_costs import sixteen_bit_average_seconds
 from dsgd_bench.slowdowns.facts import slowdown_facts
 from dsgd_bench.spec import communication, own_batch
-from dsgd_bench.spec.network import DEFAULT_PRESET, NetworkSpec, get_preset
+from dsgd_bench.spec.network import (
+    AVERAGING_CORES,
+    DEFAULT_PRESET,
+    PCIE_STAGING,
+    NetworkSpec,
+    get_preset,
+)
 from dsgd_bench.spec.trial import (
     AlgorithmSpec,
     BudgetSpec,
@@ -162,7 +170,20 @@ def _build_network(trial: Trial, run: RunMetrics) -> NetworkSpec:
             link = structs.replace(network.inter_node, bandwidth=bandwidth)
             network = with_inter_node_link(network, link)
     sent = communication.sent_fraction(trial.algorithm.settings, trial.problem.dtype)
-    return structs.replace(network, wire_bytes=round(sent * model_bytes))
+    staging = network.staging
+    if trial.network is None and find_gpu_path(run) == STAGED:
+        staging = PCIE_STAGING
+    wire_bytes = round(sent * model_bytes)
+    network = structs.replace(network, wire_bytes=wire_bytes, staging=staging)
+    is_pairwise = ALGORITHMS[trial.algorithm.kind].traffic == "pairs"
+    if not (is_pairwise and sent < 1 and staging.host_rate):
+        return network
+    # The stack averages float32 on several cores, but must take as long as 16 bits do.
+    byte_seconds = sixteen_bit_average_seconds(network, 1, is_staged=True)
+    host_rate = 8 / AVERAGING_CORES / byte_seconds
+    return structs.replace(
+        network, staging=structs.replace(staging, host_rate=host_rate)
+    )
 
 
 def _count_steps(simulated: Trial) -> int:

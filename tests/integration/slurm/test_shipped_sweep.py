@@ -1,6 +1,8 @@
 """Both sizes of the shipped sweep as jobs, shortened."""
 
 import re
+import shutil
+from collections import Counter
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -29,8 +31,8 @@ SUBMIT, STATUS, REPORT = (
 )
 
 
-def submit(slurm, *options, study="sweep", gpus=0, **variables):
-    path = machine(slurm, LAUNCHER, time="30", restarts=3)
+def submit(slurm, *options, study="sweep", gpus=0, launcher=LAUNCHER, **variables):
+    path = machine(slurm, launcher, time="30", restarts=3)
     text = f"{path.read_text()}gpus_per_node = {gpus}\n"
     path.write_text(f"watchdog = {JOB_SECONDS}\n{text}")  # for the trap
     done = slurm.dsgd_bench("submit", study, "--machine", path, *options, **variables)
@@ -102,3 +104,37 @@ def test_requested_gpus_train_the_probed_forms_after_a_requeue(slurm, emulated_g
     assert len(probes) > 1
     assert REUSED_LINE in TrialFolder(path.parent).log.read_text()
     assert {open_trace(x).trial.compute.device for x in (path, *probes)} == {"cuda"}
+
+
+def test_the_default_sweep_measures_emulated_gpus(slurm, emulated_gpus):
+    launches, launcher = slurm.folder / "launches", slurm.folder / "srun"
+    real = shutil.which("srun")
+    launcher.write_text(
+        f'#!/bin/sh\necho $SLURM_JOB_ID >> {launches}\nexec {real} "$@"\n'
+    )
+    launcher.chmod(0o755)
+    reduced = (
+        *("on_gpus.compute.parameters=5000", "on_gpus.problem.critical_batch=65536"),
+        *("measure.target.loss=2.2", "study.budget.samples=128"),
+        "problem.recorded=false",  # CUDA graphs are not emulated
+    )
+    options = "--nodes=1,2", "--gradient-time=5ms", "--algorithms=sgp,dasgd"
+    options += (*as_options(reduced), "--set=forms.accumulation=[1]")
+    counting = [str(launcher), *LAUNCHER[1:]]
+    jobs = submit(slurm, *options, gpus=2, launcher=counting, **emulated_gpus)
+    wait_until(lambda: not slurm.jobs(), 2 * JOB_SECONDS, slurm.printed)
+
+    counts = Counter(launches.read_text().split())
+    assert sorted(counts) == sorted(jobs)
+    assert max(counts.values()) <= 3
+    traces = [open_trace(x) for x in slurm.folder.glob("results/sweep/**/trace.h5")]
+    assert all(trace.provenance["gpus"] for trace in traces)
+    plain = [trace.trial for trace in traces if trace.trial.budget.samples]
+    plain = [trial for trial in plain if trial.cell.is_plain_ddp]
+    assert Counter(trial.nodes for trial in plain) == {1: 3, 2: 3}
+
+    report = slurm.dsgd_bench("report", "results/sweep")
+    assert "The ranks use GPUs" in report.stdout, report.stdout + report.stderr
+    for words in ("bundle", "results/sweep"), ("verify", "sweep.tar.gz"):
+        done = slurm.dsgd_bench(*words)
+        assert done.returncode == 0, done.stdout + done.stderr

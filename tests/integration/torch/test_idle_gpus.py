@@ -35,11 +35,7 @@ class AcceptedError(BaseException):
     [
         (f"submit {SWEEP} {ON_GPUS}", False, NEEDS_CUPY),
         (f"submit standard {OWN} {ON_GPUS}", False, NEEDS_CUPY),
-        (
-            f"submit {SWEEP} {ON_GPUS} --gradient-time 1s",
-            True,
-            "remove --gradient-time",
-        ),
+        (f"submit {SWEEP} {ON_GPUS} --gradient-time 1s", False, NEEDS_CUPY),
         (f"run {SWEEP}", False, NEEDS_CUPY),
         (f"run standard {OWN}", False, NEEDS_CUPY),
         (f"submit {SWEEP} {ON_GPUS}", True, None),

@@ -13,6 +13,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
+from dsgd_bench.study.preparation import Site
 from tests.support.studies.command_requests import (
     list_overrides,
     resolve_command,
@@ -138,7 +139,7 @@ def test_measured_gradients_use_the_gpus(
     monkeypatch.setattr(cuda_environment, "GPU_DEVICE_FILES", [Path()])
     monkeypatch.setattr(requested_gpus, "_sees_gpus", lambda: True)
     study = read_study("sweep", changes | {"study.ranks": 2})
-    study = requested_gpus.measure_on_gpus(study, Machine())
+    study = requested_gpus.choose_device(study, Site(Machine()))
     assert {trial.compute.device for trial in study.trials} == {device}
     assert ("the GPUs need CuPy" in capsys.readouterr().err) != has_cupy
 

@@ -12,10 +12,15 @@ from dsgd_bench.config.standard import benchmark, benchmark_targets
 from dsgd_bench.host import job_gpus
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
+from dsgd_bench.study.preparation import Site
 
 LOGIN = {"SLURM_JOB_ID": "7"}
 NODE = LOGIN | {"SLURM_CPUS_ON_NODE": "8"}
 GRES = "GresTypes               = gpu\n"
+
+
+def choose_device(study, machine):
+    return requested_gpus.choose_device(study, Site(machine))
 
 
 @pytest.fixture
@@ -69,7 +74,7 @@ def test_a_job_uses_only_its_own_gpus(
 @pytest.mark.parametrize(
     "case",
     [
-        ("smoke", ["compute.parameters=1_000_000"], requested_gpus.use_job_gpus),
+        ("smoke", ["compute.parameters=1_000_000"], choose_device),
         ("standard", ["benchmark.size=small"], benchmark_targets.for_machine),
     ],
 )

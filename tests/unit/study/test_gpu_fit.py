@@ -70,12 +70,7 @@ def test_every_condition_runs_on_the_largest_size_that_fits(
 @pytest.mark.parametrize(
     ("gpus", "options", "expected", "warning"),
     [
-        (
-            1,
-            "",
-            [2, 4, 8],
-            "on 2, 4 and 8 ranks, the ranks of a node will share 1 GPU.",
-        ),
+        (1, "", [2], "on 2 ranks, the ranks of a node will share 1 GPU."),
         (4, "--set=study.ranks=2,4,8", [2, 4, 8], "on 8 ranks, the ranks of a node"),
         (4, "--ranks=8", [8], "use at most 4 ranks per node"),
     ],

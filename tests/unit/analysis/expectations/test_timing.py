@@ -55,6 +55,17 @@ def test_random_delays_must_not_cost_more_than_in_allreduce(baseline, rival):
     assert verdict_of("jitter", traces) == UNEXPECTED
 
 
+def test_delays_are_not_checked_if_the_network_hides_them_from_allreduce():
+    traces = study_traces(["allreduce", "sgp"])
+    for kind in "allreduce", "sgp":
+        make_slowdown_random(traces[kind, FACTOR])
+    stretch(traces["sgp", FACTOR], 1.5)
+    arrays = traces["allreduce", 1.0].arrays
+    arrays["transfer"] = arrays["transfer"] + 0.9 * arrays["compute"]
+    arrays["compute"] = 0.1 * arrays["compute"]
+    assert verdict_of("jitter", traces) == NOT_CHECKED
+
+
 def test_faster_to_target_is_not_checked_if_all_miss():
     traces = study_traces(["allreduce", "adpsgd"])
     for trace in traces.values():

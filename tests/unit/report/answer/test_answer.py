@@ -414,6 +414,8 @@ def test_the_shipped_sweep_has_one_column_per_algorithm_and_shows_its_best_form(
     )
     assert "OSGP (16 bits, 2 batches per step)" in overview.notes[-1].text
     trained = note(overview, "Trained")
+    hardware, _, trained = trained.partition(". ")
+    assert hardware == "The ranks use CPUs, and communicate within one host"
     assert trained.startswith(
         "A perceptron on digits sleeps to take 4 ms per gradient."
     )
@@ -466,7 +468,7 @@ def test_all_reduce_is_the_best_only_if_its_forms_ran(slowdown):
     assert "the best all-reduce" not in answer(plain).footnote
 
 
-def test_the_default_answer_decides_both_speedups_in_36_lines():
+def test_the_default_answer_decides_both_speedups_in_43_lines():
     def seconds_of(trial):
         is_large, kind = trial.compute.parameters, trial.algorithm.kind
         if kind == "independent" or (is_large and kind == "dasgd"):
@@ -493,7 +495,7 @@ def test_the_default_answer_decides_both_speedups_in_36_lines():
     study = replace(report_pages.make_study(runs), answers=())
     text = "\n".join(brief.render([study], 80))
     lines = text.partition("\n! ")[0].splitlines()
-    assert len(lines) + len(["page", "command"]) <= 36, text
+    assert len(lines) + len(["page", "command"]) <= 43, text
     assert max(map(len, text.splitlines())) <= 80
     words = " ".join(text.split())
     assert words.startswith("With random delays or slow links, AD-PSGD is about 1.")

@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from dsgd_bench.analysis.aggregation import trial_info
+from dsgd_bench import problems
+from dsgd_bench.analysis.aggregation import summarize, trial_info
 from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TargetMetrics,
@@ -21,6 +22,7 @@ from dsgd_bench.spec.trial import BudgetSpec, ComputeSpec, SlowdownSpec
 from dsgd_bench.study import simulation
 from dsgd_bench.study.stacked import seeds
 from dsgd_bench.trace import merging, time_to_target
+from tests.support.studies.simulated import simulated as simulated_trace
 
 EPOCH_SAMPLES, MODEL_BYTES = 1536, 4 * 2410
 
@@ -162,3 +164,19 @@ def test_the_error_of_the_throughput_is_that_of_the_mean_of_eight_blocks():
     trace = {"serves": np.array([0, 0, 1]), "start": starts, "duration": durations}
     deviation = sqrt(8 / 7)
     assert measure_throughput_error(trace) == pytest.approx(deviation / 2 / sqrt(8))
+
+
+@pytest.mark.slow
+def test_staged_averaging_in_16_bits_is_as_frequent_as_in_its_run(tmp_path):
+    changes = (
+        *("algorithm.communication_dtype=bfloat16", "study.budget.steps=60"),
+        *("compute.parameters=10_000_000", "slowdown.kind=none", "study.ranks=4"),
+        *("network.preset=infiniband-200", "network.update.rate=11e12"),
+        *("network.staging.bandwidth=252e9", "network.staging.host_rate=40e9"),
+        "problem.batch=2",
+    )
+    trial = read_trial("adpsgd-shared", *changes)
+    world = simulation.build_world(trial, problems.make_for(trial))
+    run = summarize(simulated_trace(trial, tmp_path, world))
+    record = seeds.simulate_seeds(seeds.build_trial(trial, run), [1])
+    assert record.bytes_out == pytest.approx(run.traffic.bytes_out, rel=0.1)

@@ -10,6 +10,7 @@ from dsgd_bench.cli.dispatch import main
 from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.study import requested_gpus, transfer_time
+from dsgd_bench.study.preparation import Site
 from tests.support.processes.slurm_jobs import (
     replace_in_file,
     run_submit,
@@ -50,7 +51,8 @@ def test_visible_gpus_are_used_only_in_a_job(job, device, monkeypatch):
     monkeypatch.setattr(requested_gpus, "_sees_gpus", lambda: True)
     monkeypatch.setenv("SLURM_JOB_ID", job)
     monkeypatch.setenv("SLURM_JOB_GPUS", "0")
-    study = requested_gpus.use_job_gpus(read_study("study.toml", [SIZE]), Machine())
+    study = read_study("study.toml", [SIZE])
+    study = requested_gpus.choose_device(study, Site(Machine()))
     assert {trial.compute.device for trial in study.trials} == {device}
 
 

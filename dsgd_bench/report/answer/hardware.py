@@ -1,0 +1,63 @@
+"""The sentence that names a sweep's device, the path of its messages and its links."""
+
+from collections.abc import Sequence
+
+from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.metrics.gpu_path import find_gpu_path
+from dsgd_bench.analysis.metrics.link_load import link_rate
+from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.io.escape import printable
+from dsgd_bench.io.phrases import join_names
+from dsgd_bench.report.gpu_paths import PATH_NAMES
+from dsgd_bench.report.tables.numbers import format_si
+
+CPU_PATHS = {"shared": "shared memory", "mpi": "MPI"}
+
+
+def describe(rows: Sequence[ConfigSummary]) -> str:
+    """Return that sentence for the largest number of nodes."""
+    runs = [row.group.first for row in rows if row.has_result]
+    if not runs:
+        return ""
+    nodes = max(run.trial.nodes for run in runs)
+    runs = [run for run in runs if run.trial.nodes == nodes]
+    devices = join_names(sorted(set(map(_name_device, runs))), "or")
+    route = [_name_paths(runs), _name_links(runs) if nodes > 1 else "within one host"]
+    return f"The ranks use {devices}, and communicate {' '.join(filter(None, route))}."
+
+
+def _name_device(run: RunMetrics) -> str:
+    settings = run.trial.factors
+    if run.fabric == "virtual":
+        has_gpus = settings.get("network.staging.bandwidth")
+        return "simulated GPUs" if has_gpus else "simulated CPUs"
+    if settings.get("compute.device", "cpu") == "cpu":
+        return "CPUs"
+    kinds = run.provenance.get("gpu")
+    if not (isinstance(kinds, list) and kinds):
+        return "GPUs"
+    models = {printable(str(kind).partition(",")[0]) for kind in kinds}
+    return f"GPUs ({join_names(sorted(models))})"
+
+
+def _name_paths(runs: Sequence[RunMetrics]) -> str:
+    found = set(map(find_gpu_path, runs))
+    paths = [name for path, name in PATH_NAMES.items() if path in found]
+    if not paths:
+        found = {str(run.provenance.get("transport")) for run in runs}
+        if "shared" in found and runs[0].trial.nodes > 1:
+            found.add("mpi")
+        paths = [name for path, name in CPU_PATHS.items() if path in found]
+    return f"through {join_names(paths, 'or')}" if paths else ""
+
+
+def _name_links(runs: Sequence[RunMetrics]) -> str:
+    """Return the links without any throttle, which belongs to a condition."""
+    unthrottled = [run for run in runs if "links" not in run.trial.slowdown] or runs
+    rates = sorted(set(filter(None, map(link_rate, unthrottled))))
+    carriers = sorted({run.traffic.network for run in runs if run.traffic.network})
+    links = f"{join_names(carriers, 'or')} links" if carriers else "links"
+    if not rates:
+        return f"over {links} of an unknown rate"
+    ends = dict.fromkeys(format_si(rate, "bit/s") for rate in (rates[0], rates[-1]))
+    return f"over {links} of {' to '.join(ends)} per node"
