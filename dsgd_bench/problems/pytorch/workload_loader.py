@@ -185,7 +185,7 @@ def _check_options(workload: Workload, code: UserCode) -> None:
     if workload.metric is not None and workload.validation is None:
         raise code.error("has a metric but no validation set", "add validation")
     size, name = workload.evaluation_batch, cast(object, workload.metric_name)
-    clip: Any = workload.clip or 0
+    clip = cast(object, workload.clip or 0)
     is_norm = (
         isinstance(clip, Real) and clip is not True and 0 <= float(clip) < math.inf
     )

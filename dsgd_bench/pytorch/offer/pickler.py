@@ -30,8 +30,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, DistributedDataParallel | DataParallel):
             return operator.getitem, ([value.module], 0)
         if isinstance(value, torch.nn.Module) and wrapped_attribute(value):
-            options = read_compile_options(value.forward) or {}
-            return partial(torch.compile, **options), (value._orig_mod,)
+            known = read_compile_options(value.forward) or {}
+            return partial(torch.compile, **known), (value._orig_mod,)
         if (options := read_compile_options(value)) is not None:
             return partial(torch.compile, **options), (
                 value._torchdynamo_orig_callable,

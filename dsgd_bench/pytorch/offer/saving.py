@@ -167,7 +167,7 @@ def _check_parameters(workload: Workload, code: UserCode) -> None:
 
 def _list_path_entries(folder: Path) -> list[str]:
     """Return the entries of `sys.path` with the user's modules, as relative paths."""
-    script, used = str(folder / "__main__.py"), set()
+    script, used = str(folder / "__main__.py"), set[Path]()
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__dict__", {}).get("__file__")
         if isinstance(file, str) and dependencies.is_user_file(file, script):
