@@ -78,7 +78,7 @@ def execute(arguments: argparse.Namespace) -> int:
     if is_workload(study) and sweep_costs.uses_gpus(study, machine):
         planned = _move_to_gpus(study)
     summary = sweep_costs.summarize(planned, machine, confirms=arguments.confirm)
-    print_plan(planned, machine, summary, verbose=arguments.verbose)
+    print_plan(planned, machine, summary, verbose=arguments.verbose, requested=study)
     warn_about_mpi_bugs(study, machine)
     for warning in capacity_warnings(study, machine):
         printing.print_stderr(f"dsgd-bench: {warning}")
@@ -159,8 +159,12 @@ def print_plan(
     summary: Summary | None = None,
     *,
     verbose: bool = True,
+    requested: Study | None = None,
 ) -> None:
-    """Print the estimated cost of a study, with a table of its trials if `verbose`."""
+    """Print the estimated cost of a study, with a table of its trials if `verbose`.
+
+    The notes on options are those of `requested`, if the study only imitates that one.
+    """
     from dsgd_bench.study.submission import gpu_estimate
 
     main, pilots = split_alternatives(summary.trials if summary else study.trials)
@@ -200,7 +204,7 @@ def _list_notes(study: Study, costs: Sequence[plan.TrialCost]) -> list[str]:
     for data in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
         lines += data
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
-    notes += describe_options(study)
+    notes += describe_options(requested or study)
     if any(map(gpu_estimate.applies_to, study.trials)):
         notes.append(gpu_estimate.NOTE)
     points = max(map(_count_curve_points, costs), default=0)

@@ -6,6 +6,7 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.cluster import Cluster, describe_cluster
 from dsgd_bench.config.machine import read_machine_file
 from dsgd_bench.config.networks import with_simulated_network
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.network import GPU_UPDATE, PCIE_STAGING
 
@@ -101,3 +102,9 @@ def test_the_machine_file_decides_what_is_staged(
     cluster = describe_cluster(read_machine_file(path))
     staging = with_simulated_network(study, cluster).trials[0].network.staging
     assert [nodes for nodes in (1, 2) if staging.applies_to(nodes)] == staged_nodes
+
+
+def test_a_misspelled_preset_is_rejected_but_a_future_profile_is_not(tmp_path):
+    with pytest.raises(ConfigError, match=r"infinband-100.*infiniband-100"):
+        read_machine(write_machine(tmp_path, "infinband-100"))
+    assert read_machine_file(write_machine(tmp_path, "a.json")).profile == "a.json"
