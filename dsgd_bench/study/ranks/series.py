@@ -89,9 +89,9 @@ def order_in_series(jobs: Sequence[Job]) -> list[Job]:
         return list(jobs)
     blocks: dict[Hashable, list[Job]] = {}
     for job in jobs:
-        block = _identify_block(job.trial)
-        if trains_in_job(job.trial, job.machine):
-            block = identify_series(job.trial, job.machine) or block
+        block = identify_series(job.trial, job.machine)
+        if block is None or not trains_in_job(job.trial, job.machine):
+            block = _identify_block(job.trial)
         blocks.setdefault(block, []).append(job)
     return [job for block in blocks.values() for job in block]
 
