@@ -16,9 +16,9 @@ from dsgd_bench.report.tables.numbers import format_range, format_rounded
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
 from dsgd_bench.study import problem_cache
-from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts, TimedRun
+from dsgd_bench.study.estimates.batch_costs import ASSUMED_SECONDS, RunCosts, TimedRun
+from dsgd_bench.study.estimates.forecast import forecast_batches
 from dsgd_bench.study.experiments import is_workload, read_experiment
-from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.sweep.plan import has_one_batch
 from dsgd_bench.sweep.stages import Batch, Purpose
 

@@ -114,7 +114,7 @@ class Countdown:
 
         If any is unknown, all count equally, and the first to finish sets the pace.
         """
-        from dsgd_bench.study import durations  # only a display needs it
+        from dsgd_bench.study.estimates import durations  # only a display needs it
 
         trials = [trial for trial in self.left if trial.trains]
         if not trials:

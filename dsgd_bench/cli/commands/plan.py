@@ -37,7 +37,8 @@ from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.spec.tuning import list_open_keys
-from dsgd_bench.study import durations, plan
+from dsgd_bench.study import plan
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.study.standard import rounds
 
 if TYPE_CHECKING:

@@ -34,7 +34,8 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.study import durations, search_runs
+from dsgd_bench.study import search_runs
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.study.requested_gpus import SMALL_PROBLEMS
 from dsgd_bench.study.stacked import runs as stacked_runs
 from dsgd_bench.study.stacked.curves import Curve

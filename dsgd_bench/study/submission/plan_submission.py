@@ -12,9 +12,9 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study.batch_costs import RunCosts
+from dsgd_bench.study.estimates.batch_costs import RunCosts
+from dsgd_bench.study.estimates.forecast import forecast_batches
 from dsgd_bench.study.experiments import is_workload
-from dsgd_bench.study.forecast import forecast_batches
 from dsgd_bench.study.reuse import disturbed_trials, review
 from dsgd_bench.study.submission import plan_job, replaced_jobs, submit
 from dsgd_bench.study.submission.plan_job import PlanRequest

@@ -12,7 +12,7 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.plugins import loader
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.study import durations
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.tools.tuning.tasks import SearchTask
 from dsgd_bench.tools.tuning.tuner import SHARED_SUFFIX, Tuner
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.study import gpu_timing, problem_cache
+from dsgd_bench.study import problem_cache
+from dsgd_bench.study.estimates import gpu_timing
 from tests.support import emulated_cuda
 
 pytestmark = pytest.mark.slow

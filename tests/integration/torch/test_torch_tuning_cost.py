@@ -7,7 +7,7 @@ import pytest
 from dsgd_bench.analysis import tuning_cost
 from dsgd_bench.analysis.metrics.run_record import TimingMetrics
 from dsgd_bench.cli.dispatch import main
-from dsgd_bench.study import durations
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.trace import open_trace
 from tests.support.paths import ROOT
 from tests.support.runs.regression_runs import config_runs

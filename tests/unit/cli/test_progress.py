@@ -12,9 +12,10 @@ from rich.progress import Progress
 
 from dsgd_bench.analysis import run_cache
 from dsgd_bench.config import read_study
-from dsgd_bench.study import durations, simulation
 from dsgd_bench.study import progress as display
+from dsgd_bench.study import simulation
 from dsgd_bench.study.countdown import Countdown
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.study.progress import BarProgress
 from tests.support.studies.tiny_trial import TRIAL
 

@@ -36,7 +36,7 @@ def test_the_pace_replaces_the_estimate_gradually(done, pace, monkeypatch):
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr("dsgd_bench.study.countdown.time", clock)
     monkeypatch.setattr(
-        "dsgd_bench.study.durations.estimate_trials", lambda *_: [10.0] * 50
+        "dsgd_bench.study.estimates.durations.estimate_trials", lambda *_: [10.0] * 50
     )
     trials = read_study("smoke", ["study.repeats=13"]).trials[:50]
     countdown = Countdown()

@@ -7,7 +7,8 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.spec.trial import MeasureSpec
-from dsgd_bench.study import durations, plan
+from dsgd_bench.study import plan
+from dsgd_bench.study.estimates import durations
 from dsgd_bench.trace import reader
 from dsgd_bench.trial.scoring.evaluation_limits import (
     COARSE_BISECTIONS,

@@ -14,8 +14,9 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study import batch_costs, driver, durations, forecast, places, plan
-from dsgd_bench.study.forecast import announce_duration, forecast_batches
+from dsgd_bench.study import driver, places, plan
+from dsgd_bench.study.estimates import batch_costs, durations, forecast
+from dsgd_bench.study.estimates.forecast import announce_duration, forecast_batches
 from dsgd_bench.study.process_pool import SilentDisplay
 from dsgd_bench.sweep.race import MAX_TRAININGS
 from dsgd_bench.sweep.stages import Purpose, Run

@@ -16,10 +16,10 @@ from dsgd_bench.io.phrases import format_roughly
 from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import ScheduleSpec, Study, Trial
-from dsgd_bench.study import transfer_time
-from dsgd_bench.study.batch_costs import ASSUMED_SECONDS, RunCosts
 from dsgd_bench.study.driver import without_models
-from dsgd_bench.study.durations import STOPPED_BUDGET
+from dsgd_bench.study.estimates import transfer_time
+from dsgd_bench.study.estimates.batch_costs import ASSUMED_SECONDS, RunCosts
+from dsgd_bench.study.estimates.durations import STOPPED_BUDGET
 from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.run_reader import read_run
 from dsgd_bench.sweep import pilot, plan

@@ -7,8 +7,9 @@ from msgspec import structs
 
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
-from dsgd_bench.study import durations, plan
-from dsgd_bench.study.durations import Duration
+from dsgd_bench.study import plan
+from dsgd_bench.study.estimates import durations
+from dsgd_bench.study.estimates.durations import Duration
 from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.sweep.stages import Batch, Purpose
 from dsgd_bench.trial import gradient_time

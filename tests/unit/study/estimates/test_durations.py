@@ -13,8 +13,9 @@ from dsgd_bench.config.machine import read_machine
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.spec.memory import SnapshotBudget
 from dsgd_bench.spec.trial import ProblemSpec
-from dsgd_bench.study import durations, plan, problem_cache
-from dsgd_bench.study.batch_costs import RunCosts
+from dsgd_bench.study import plan, problem_cache
+from dsgd_bench.study.estimates import durations
+from dsgd_bench.study.estimates.batch_costs import RunCosts
 from dsgd_bench.sweep.stages import Batch, Purpose
 
 

@@ -25,7 +25,8 @@ from dsgd_bench.spec.trial import (
     SlowdownSpec,
     Trial,
 )
-from dsgd_bench.study import gpu_timing, memory, plan, problem_cache, transfer_time
+from dsgd_bench.study import memory, plan, problem_cache
+from dsgd_bench.study.estimates import gpu_timing, transfer_time
 from dsgd_bench.study.ranks.series import identify_series
 from dsgd_bench.study.submission import gpu_estimate
 from dsgd_bench.trial.scoring.evaluation_limits import (

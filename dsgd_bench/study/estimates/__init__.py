@@ -1,0 +1,1 @@
+"""Estimates of the duration of trials, and the forecast of a plan."""
