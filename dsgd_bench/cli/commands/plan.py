@@ -186,7 +186,7 @@ def print_plan(
         lines = [_describe_duration(count, costs), *_describe_rank_memory(costs)]
 
     console = create_console()
-    for line in (*lines, *_list_notes(study, costs)):
+    for line in (*lines, *_list_notes(study, costs, requested or study)):
         console.print(line, soft_wrap=True)
     if not verbose:
         console.print("--verbose lists the trials")
@@ -197,7 +197,9 @@ def print_plan(
         console.print(" ".join(NOTES))
 
 
-def _list_notes(study: Study, costs: Sequence[plan.TrialCost]) -> list[str]:
+def _list_notes(
+    study: Study, costs: Sequence[plan.TrialCost], requested: Study
+) -> list[str]:
     """Return the lines on exclusions, data and evaluation, followed by warnings."""
     from dsgd_bench.study.submission import gpu_estimate
 
@@ -205,7 +207,7 @@ def _list_notes(study: Study, costs: Sequence[plan.TrialCost]) -> list[str]:
     for data in dict.fromkeys(_describe_data(cost) for cost in costs if cost.task):
         lines += data
     notes = [*plan.data_assumptions(study), *_describe_groups(study)]
-    notes += describe_options(requested or study)
+    notes += describe_options(requested)
     if any(map(gpu_estimate.applies_to, study.trials)):
         notes.append(gpu_estimate.NOTE)
     points = max(map(_count_curve_points, costs), default=0)
