@@ -20,7 +20,7 @@ def make():
     return {"model": torch.nn.Linear(3, 1), "train": train, "loss": torch.nn.MSELoss()}
 """
 
-OWN = "--workload mine.py:make --batch 4 --set algorithm.kind=sgp"
+OWN = "--workload mine.py:make --batch 4 --precision fp32 --set algorithm.kind=sgp"
 SWEEP = f"sweep {OWN} --optimizer adamw --slowdowns none"
 ON_GPUS = "--machine slurm-gpu --nodes 1"
 NEEDS_CUPY = "CuPy: pip install"
