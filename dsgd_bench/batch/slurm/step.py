@@ -10,6 +10,9 @@ from pathlib import Path
 
 TASK_PID_VARIABLE = "SLURM_TASK_PID"
 
+PLUGIN_VARIABLE = "SLURM_MPI_TYPE"
+"""The variable that selects the MPI plugin of an ``srun`` without ``--mpi``."""
+
 SHELLS = ("sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh", "fish")
 
 TASK_PREFIXES = (

@@ -59,9 +59,6 @@ Without RDMA, MPICH 5.0.2 prefers libfabric's provider ``sockets``, with which
 ``MPI_Init`` intermittently hangs. Excluding it selects ``tcp``.
 """
 
-PLUGIN_VARIABLE = "SLURM_MPI_TYPE"
-"""The variable that selects the MPI plugin of an ``srun`` without ``--mpi``."""
-
 PMIX_MISMATCH = (
     "the launcher does not match the MPI library: this MPICH cannot start under PMIx, "
     "so give srun --mpi=pmi2 in the machine file's launcher"
@@ -192,7 +189,7 @@ def launcher_environment(
     )
     defaults: dict[str, str] = {}
     if find_srun_plugin(machine, inherited) == "pmi2":
-        defaults |= {} if "--mpi=pmi2" in launcher else {PLUGIN_VARIABLE: "pmi2"}
+        defaults |= {} if "--mpi=pmi2" in launcher else {step.PLUGIN_VARIABLE: "pmi2"}
         wheel_mpiexec = str(Path(python).parent / "mpiexec")
         defaults |= WHEEL_PMI2_VARIABLES if mpi_family(wheel_mpiexec) == "mpich" else {}
     if mpi_family(executable) == "openmpi":
@@ -224,7 +221,7 @@ def find_srun_plugin(machine: Machine, inherited: Mapping[str, str]) -> str:
             return word.partition("=")[2] or following
     if Path(machine.launcher[0]).name != "srun":
         return ""
-    named = {**inherited, **machine.default_env}.get(PLUGIN_VARIABLE)
+    named = {**inherited, **machine.default_env}.get(step.PLUGIN_VARIABLE)
     return named or ("pmi2" if _loads_mpich_wheel(machine, inherited) else "")
 
 
