@@ -5,7 +5,6 @@ import math
 import weakref
 from collections.abc import Mapping
 from dataclasses import fields, replace
-from numbers import Real
 from typing import Any, cast
 
 import numpy as np
@@ -185,10 +184,9 @@ def _check_options(workload: Workload, code: UserCode) -> None:
     if workload.metric is not None and workload.validation is None:
         raise code.error("has a metric but no validation set", "add validation")
     size, name = workload.evaluation_batch, cast(object, workload.metric_name)
-    clip = cast(object, workload.clip or 0)
-    is_norm = (
-        isinstance(clip, Real) and clip is not True and 0 <= float(clip) < math.inf
-    )
+    clip: Any = workload.clip or 0
+    is_number = type(clip) in (int, float) or isinstance(clip, np.number)
+    is_norm = is_number and 0 <= clip < math.inf
     for key, valid, remedy in (
         ("clip", is_norm, "the largest norm of a gradient, or 0"),
         (
