@@ -76,7 +76,11 @@ def execute(arguments: argparse.Namespace) -> int:
     if not allocation.batch_allocation(machine):
         allocation.check_ranks_per_node(study, machine)
     planned = study
-    if is_workload(study) and sweep_costs.uses_gpus(study, machine):
+    # With a written device, the gradients are padded to the given time.
+    request = resolution.request
+    names_device = any("device=" in str(change) for change in request.changes)
+    is_stand_in = "--gradient-time" in request.options and not names_device
+    if is_stand_in and is_workload(study) and sweep_costs.uses_gpus(study, machine):
         planned = _move_to_gpus(study)
     summary = sweep_costs.summarize(planned, machine, confirms=arguments.confirm)
     print_plan(planned, machine, summary, verbose=arguments.verbose, requested=study)
@@ -91,7 +95,7 @@ def _move_to_gpus(study: Study) -> Study:
     plain = min(study.trials, key=lambda trial: bool(trial.cell.table))
     is_emulated = plain.compute.mode == "emulated" and not plain.compute.parameters
     is_sweep = bool(plain.origins) and plain.network is None
-    if not (is_sweep and is_emulated) or "device" in study.tables.get("compute", {}):
+    if not (is_sweep and is_emulated):
         return study
     trials = []
     for trial in study.trials:
