@@ -59,9 +59,9 @@ def read_values(tables: Table, overrides: Table, path: Path) -> Table:
     )
     large = conditions.LARGE_MESSAGES
     names = sweep.as_list(settings.get((axes.AXES, "slowdowns"), []))
-    has_own_messages = changed.get(large) != original[large] or any(
-        slowdown_names.find_keyword(str(name)) == slowdown_names.LARGE for name in names
-    )
+    keywords = {slowdown_names.find_keyword(str(name)) for name in names}
+    has_own_messages = slowdown_names.LARGE in keywords
+    has_own_messages |= changed.get(large, original[large]) != original[large]
     return values if has_digits and not has_own_messages else {}
 
 

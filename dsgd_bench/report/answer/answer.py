@@ -131,7 +131,8 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         has_grid=True,
         winners=winner_grid.build_section(columns) if has_winners else None,
         costs=costs.build_section(columns, has_grid=has_winners),
-        scaling=scaling.build_section(opening) if opening else None,
+        scaling=opening
+        and scaling.build_section(opening, names_winners=not has_winners),
     )
 
 
@@ -140,7 +141,8 @@ def _describe_lead(columns: Sequence[Column], shown: Sequence[Column]) -> str:
     lead = finding.describe_finding(shown)
     sizes, all_sizes = ({x.size for x in own} for own in (shown, columns))
     if len(sizes) == 1 < len(all_sizes) and winner_grid.has_grid(columns):
-        return f"On {pluralize(shown[0].size, shown[0].unit)}: {lead}"
+        size = pluralize(shown[0].size, shown[0].unit)
+        return f"{winner_grid.describe_undisturbed(columns)} On {size}: {lead}".lstrip()
     return lead
 
 
@@ -172,11 +174,13 @@ def _list_notes(
     """Return the notes of the short answer, without the scan of the `opening`."""
     opened = opening.columns if opening else ()
     opened_first = sorted(columns, key=lambda column: column not in opened)
-    found = []
-    if not (opening and winner_grid.has_grid(columns)):
+    found, has_winners = [], winner_grid.has_grid(columns)
+    if not (opening and has_winners):
         found.append(Note("Scaling", notes.describe_scaling(opened_first)))
     for scan in crossover.find_scans(columns):
-        if not all(point.column in opened for point in scan.points):
+        scanned = [point.column for point in scan.points]
+        is_in_grid = has_winners and len({x.condition for x in scanned}) == 1
+        if not (is_in_grid or all(column in opened for column in scanned)):
             found.append(Note("Scan", crossover.describe_scan(scan)))
     found += [
         Note("Seeds", notes.describe_seeds(shown)),

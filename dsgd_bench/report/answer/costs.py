@@ -58,11 +58,10 @@ def build_section(columns: Sequence[Column], *, has_grid: bool) -> TableSection 
         [column for column, _ in costs], lambda x: _format_cost(by_column[id(x)])
     )
     plain = main_table.name_plain(columns)
-    notes = []
+    notes = [f"Both figures compare with {plain} without that cause."]
     if has_grid:
         notes += _describe_largest([x for x in costs if x[0].size == largest], plain)
         notes.append(_describe_gains(columns, plain))
-    notes.append(f"Both figures compare with {plain} without that cause.")
     if any(cost.is_predicted for _, cost in costs):
         notes.append(f"{table.PREDICTED} marks a prediction.")
     title = f"Time that each cause adds, with {plain} {ARROW} with the best choice"

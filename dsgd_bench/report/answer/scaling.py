@@ -201,14 +201,17 @@ def describe_winners(scaling: Scaling) -> str:
     return f"The only winner is {name}, on {sizes} {inflect(last.unit, last.size)}."
 
 
-def build_section(scaling: Scaling) -> TableSection:
-    """Return each size's winner, with its time, efficiency and bandwidth."""
+def build_section(scaling: Scaling, *, names_winners: bool = True) -> TableSection:
+    """Return each size's leader, with its time, efficiency and bandwidth.
+
+    Without `names_winners`, another table says which of these leads are decided.
+    """
     first = scaling.columns[0]
     unit, unit_seconds = table.choose_unit(scaling.columns)
     measure = first.verdict.measure.removeprefix("time ")
     header = (
         ReportColumn(f"{first.unit}s", "", str, left=True),
-        ReportColumn("winner", "", str, left=True),
+        ReportColumn("winner" if names_winners else "fastest", "", str, left=True),
         ReportColumn(f"{table.UNIT_NAMES.get(unit, unit)} {measure}", "", str),
         ReportColumn("parallel efficiency", "", str),
         ReportColumn("Gbit/s per node", "", str),
@@ -224,11 +227,11 @@ def build_section(scaling: Scaling) -> TableSection:
                 winner = f"not raced ({winner})"
             elif result.outcome is Outcome.UNOPPOSED:
                 winner += " (no rival)"
-            elif not result.winner:
+            elif names_winners and not result.winner:
                 winner, has_undecided = f"undecided ({winner})", True
         lines.append((str(column.size), winner, *figures))
 
-    notes = [describe_winners(scaling)]
+    notes = [describe_winners(scaling)] if names_winners else []
     if has_undecided:
         notes.append("An undecided line shows the algorithm that is ahead.")
     if any(column.verdict.is_unraced for column in scaling.columns):

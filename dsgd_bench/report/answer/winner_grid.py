@@ -4,12 +4,14 @@ from collections.abc import Callable, Sequence
 
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.decision.result import Outcome
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN
+from dsgd_bench.io.phrases import inflect, join_names
 from dsgd_bench.report.answer import main_table, names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.tables.numbers import MISSING, TIMES
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 
-UNDECIDED, CLOSE = "?", "(close)"
+UNDECIDED = "?"
 
 
 def is_sweep(columns: Sequence[Column]) -> bool:
@@ -50,15 +52,34 @@ def build_section(columns: Sequence[Column]) -> TableSection:
     cells = " ".join(cell for line in table.cells for cell in line)
     notes = [
         f"A rival is compared with the {names.name_baseline(columns)}, and all-reduce"
-        " with its best rival."
+        " with its best rival. Unlike plain DDP, each may send 16 bits and accumulate"
+        " gradients, and all-reduce may give slow ranks less work."
     ]
     if UNDECIDED in cells:
         notes.append(f"{UNDECIDED} marks an undecided lead.")
-    if CLOSE in cells:
-        notes.append(f"{CLOSE} means that no rival could gain much.")
+    if any(x.verdict.result.outcome is Outcome.TOO_CLOSE for x in columns):
+        notes.append(
+            "Parentheses mean that neither side wins, nor could a rival gain much."
+        )
     if any(column.has_slow_node and column.trial.nodes == 1 for column in columns):
         notes.append("On a single node, only one rank is slow.")
     return TableSection("The algorithm to use, and its speedup", table, notes)
+
+
+def describe_undisturbed(columns: Sequence[Column]) -> str:
+    """Return the advice for all sizes without a slowdown, if each has a firm one."""
+    undisturbed = [x for x in columns if x.slowdown == NO_SLOWDOWN and not x.settings]
+    sizes: dict[str, list[Column]] = {}
+    for column in undisturbed:
+        result = column.verdict.result
+        if not (result.advised and (result.winner or result.advises_all_reduce)):
+            return ""
+        sizes.setdefault(main_table.name_algorithm(result.advised), []).append(column)
+    clauses = []
+    for name, own in sizes.items():
+        counts = join_names([str(column.size) for column in own])
+        clauses.append(f"{name} on {counts} {inflect(own[0].unit, own[-1].size)}")
+    return f"Without a slowdown, use {', and '.join(clauses)}." if clauses else ""
 
 
 def _format_choice(column: Column) -> str:
@@ -71,7 +92,10 @@ def _format_choice(column: Column) -> str:
         return f"{name} (no rival)"
     lead = result.put_faster_first()
     if result.outcome is Outcome.TOO_CLOSE:
-        return f"{name} {CLOSE}"
+        speedup = result.speedup or 1.0
+        return (
+            f"{name} ({speedup if advised is result.rival else 1 / speedup:.2f}{TIMES})"
+        )
     mark = "" if result.winner else UNDECIDED
     is_ahead = lead.rival and name == main_table.name_algorithm(lead.rival)
     if not (is_ahead and lead.speedup):

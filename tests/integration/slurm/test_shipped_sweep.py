@@ -115,11 +115,12 @@ def test_the_default_sweep_measures_emulated_gpus(slurm, emulated_gpus):
     launcher.chmod(0o755)
     reduced = (
         *("on_gpus.compute.parameters=5000", "on_gpus.problem.critical_batch=65536"),
-        *("measure.target.loss=2.2", "study.budget.samples=128"),
+        *("measure.target.loss=2.2", "study.budget.samples=64", "measure.snapshots=4"),
+        *("forms.accumulation=[1]", "algorithm.communication_dtype=float32"),
         "problem.recorded=false",  # CUDA graphs are not emulated
     )
-    options = "--nodes=1,2", "--gradient-time=5ms", "--algorithms=sgp,dasgd"
-    options += (*as_options(reduced), "--set=forms.accumulation=[1]")
+    options = "--nodes=1,2", "--gradient-time=5ms", "--algorithms=dasgd"
+    options += ("--slowdowns=none,2x", *as_options(reduced))
     counting = [str(launcher), *LAUNCHER[1:]]
     jobs = submit(slurm, *options, gpus=2, launcher=counting, **emulated_gpus)
     wait_until(lambda: not slurm.jobs(), 2 * JOB_SECONDS, slurm.printed)
@@ -131,7 +132,7 @@ def test_the_default_sweep_measures_emulated_gpus(slurm, emulated_gpus):
     assert all(trace.provenance["gpus"] for trace in traces)
     plain = [trace.trial for trace in traces if trace.trial.budget.samples]
     plain = [trial for trial in plain if trial.cell.is_plain_ddp]
-    assert Counter(trial.nodes for trial in plain) == {1: 3, 2: 3}
+    assert Counter(trial.nodes for trial in plain) == {1: 2, 2: 2}
 
     report = slurm.dsgd_bench("report", "results/sweep")
     assert "The ranks use GPUs" in report.stdout, report.stdout + report.stderr

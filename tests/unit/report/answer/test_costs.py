@@ -69,13 +69,16 @@ def test_costs_compare_with_plain_ddp_without_their_cause(overview):
         ("1", f"+0 % {ARROW} +0 %", f"+100 % {ARROW} +60 %"),
         ("2", f"+60 % {ARROW} +20 %", f"+50 % {ARROW} +25 %"),
     )
-    assert "the network limits plain DDP" in overview.costs.notes[0]
+    assert "the network limits plain DDP" in overview.costs.notes[1]
 
 
 def test_the_answer_opens_with_the_grid_and_names_the_hardware(overview):
     text = "\n".join(format_answer(overview, 80))
     titles = overview.winners.title, overview.costs.title, "Seconds to reach"
     assert sorted(titles, key=text.index) == list(titles)
+    assert overview.lead.startswith(
+        "Without a slowdown, use all-reduce on 1 node, and SGP on 2 nodes. On 2 nodes: "
+    )
     assert overview.setup[0].text.startswith("The ranks use CPUs, and communicate over")
 
 
