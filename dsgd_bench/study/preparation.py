@@ -1,9 +1,7 @@
 """Preparation of a study for the place where it runs; commands and Python share it."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Literal
 
 from msgspec import structs
 
@@ -11,12 +9,10 @@ from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.analysis import stand_in
 from dsgd_bench.config import networks, nodes, read_study, shipped, sweep
 from dsgd_bench.config.cells import forms, gpu_sweep, requests, scaling, throttle
-from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.overrides.model_options import DILUTED
 from dsgd_bench.config.standard import benchmark_targets
 from dsgd_bench.config.workload_settings import names_workload
 from dsgd_bench.host import environment
-from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.io import printing
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.problems.base import extras_of
@@ -32,44 +28,9 @@ from dsgd_bench.study import (
     size_fit,
 )
 from dsgd_bench.study.reuse import earlier_sizes
-
-NodesOf = Literal["job", "machine", "network"]
+from dsgd_bench.study.site import Site
 
 FULL_BATCHES = "the workload fails on the batch sizes that balancing chooses"
-
-
-@dataclass(frozen=True)
-class Site:
-    """The place where a study will run.
-
-    Attributes
-    ----------
-    nodes_of : str
-        The study's nodes: those of the enclosing ``job`` or of this host, of a
-        new job on the ``machine``, or of a simulated ``network``.
-    rank_nodes : sequence of str
-        The node of each rank, inside an MPI job.
-    gather_gpus, gather_places : callable
-        Return the GPU and the cores of each rank, inside an MPI job; collective.
-    cluster : Cluster
-        The cluster of a simulation, and of the simulated searches of tuning.
-    trains : bool
-        Whether the command runs or submits the study, unlike ``plan`` or ``status``.
-    results : Path or None
-        The parent of the study's results folder, if the command has one.
-    ranks : sequence of int
-        The only sizes that will run, if ``--ranks`` names any.
-    """
-
-    machine: Machine
-    nodes_of: NodesOf = "job"
-    rank_nodes: Sequence[str] = ()
-    gather_gpus: Callable[[], Sequence[str]] = tuple
-    gather_places: Callable[[], Sequence[LocalPlacement]] = tuple
-    cluster: Cluster = DEFAULT_CLUSTER
-    trains: bool = True
-    results: Path | None = None
-    ranks: Sequence[int] = ()
 
 
 def prepare_study(

@@ -29,7 +29,7 @@ from dsgd_bench.study import allocation, size_fit
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dsgd_bench.study.preparation import Site
+    from dsgd_bench.study.site import Site
 
 SMALL_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic", "quadratic")
 """Built-in problems whose gradients a CPU computes about as quickly as a GPU."""

@@ -35,8 +35,8 @@ from dsgd_bench.spec.machine import Machine, MachineFile
 from dsgd_bench.spec.request import AnyStudy, Request
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study import allocation, loader, plan, preparation, requested_gpus
-from dsgd_bench.study.preparation import NodesOf, Site
 from dsgd_bench.study.reuse import review
+from dsgd_bench.study.site import NodesOf, Site
 
 
 class JobFacts(NamedTuple):

@@ -182,7 +182,7 @@ class PublishingPolicy:
 
     def trial(self, trial: Mapping[str, Any]) -> dict[str, Any]:
         """Return the published form of a trial, which has only hashes of its code."""
-        settings = dict(trial) | {"sources": {}}
+        settings: dict[str, Any] = dict(trial) | {"sources": {}}
         published: dict[str, Any] = redact_settings(settings, keep_names=self.names)
         for digest, source in trial.get("sources", {}).items():
             published["sources"][digest] = self._plugin(source)

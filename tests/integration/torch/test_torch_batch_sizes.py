@@ -7,7 +7,8 @@ import dsgd_bench
 from dsgd_bench import problems
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.preparation import Site, prepare_study
+from dsgd_bench.study.preparation import prepare_study
+from dsgd_bench.study.site import Site
 
 pytest.importorskip("torch", reason="PyTorch is an extra, and not installed")
 

@@ -13,7 +13,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
-from dsgd_bench.study.preparation import Site
+from dsgd_bench.study.site import Site
 from tests.support.studies.command_requests import (
     list_overrides,
     resolve_command,

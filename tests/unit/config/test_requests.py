@@ -7,11 +7,13 @@ import pytest
 
 from dsgd_bench.config import read_study, select_ranks, shipped
 from dsgd_bench.config.cells import requests, variants
+from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.config.networks import with_simulated_network
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.preparation import Site, prepare_study
+from dsgd_bench.study.preparation import prepare_study
+from dsgd_bench.study.site import Site
 
 SWEEP = tomllib.loads(shipped.study_file("sweep").read_text())
 STUDY = {
@@ -185,7 +187,7 @@ def test_a_rate_above_the_networks_is_rejected_with_a_working_remedy(rate, chang
         k: float(v) for k, v in re.findall(r"--set (\S+)=(\d+)", str(error.value))
     }
     study = with_simulated_network(
-        read([rate], changes | remedy), profile and profile[1]
+        read([rate], changes | remedy), Cluster(profile and profile[1])
     )
     for trial in study.trials:
         assert (

@@ -12,7 +12,7 @@ from dsgd_bench.config.standard import benchmark, benchmark_targets
 from dsgd_bench.host import job_gpus
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
-from dsgd_bench.study.preparation import Site
+from dsgd_bench.study.site import Site
 
 LOGIN = {"SLURM_JOB_ID": "7"}
 NODE = LOGIN | {"SLURM_CPUS_ON_NODE": "8"}

@@ -8,7 +8,8 @@ from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.machine import Machine
-from dsgd_bench.study.preparation import Site, prepare_study
+from dsgd_bench.study.preparation import prepare_study
+from dsgd_bench.study.site import Site
 from dsgd_bench.trace import command_record
 
 SIMULATOR = Site(Machine(), "network")

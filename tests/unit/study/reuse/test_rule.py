@@ -116,7 +116,7 @@ def test_an_edit_moves_the_answer_before_a_plan_starts(name, monkeypatch, capsys
     (trial,) = Path("results/study").glob("*/READY")
     shutil.copytree(trial.parent, Path("results/study/_pilot", trial.parent.name))
 
-    def interrupt(*_):
+    def interrupt(*_, **__):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(

@@ -11,7 +11,7 @@ from dsgd_bench.config import read_study
 from dsgd_bench.spec.machine import LinksSpec, Machine
 from dsgd_bench.study import requested_gpus
 from dsgd_bench.study.estimates import transfer_time
-from dsgd_bench.study.preparation import Site
+from dsgd_bench.study.site import Site
 from tests.support.processes.slurm_jobs import (
     replace_in_file,
     run_submit,
