@@ -4,7 +4,7 @@ In a job that holds GPUs, a sweep uses them or stops. Elsewhere, it falls back t
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from msgspec import structs
 
@@ -25,11 +25,7 @@ from dsgd_bench.problems.synthetic import torch_supports_gpus
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 from dsgd_bench.study import allocation, size_fit
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from dsgd_bench.study.site import Site
+from dsgd_bench.study.site import Site
 
 SMALL_PROBLEMS = ("mlp", "diluted-digits", "softmax", "logistic", "quadratic")
 """Built-in problems whose gradients a CPU computes about as quickly as a GPU."""
@@ -59,7 +55,7 @@ def add_job_gpus(machine: Machine) -> Machine:
     return structs.replace(machine, slurm=slurm)
 
 
-def choose_sweep(tables: Table, overrides: Table, path: "Path", site: "Site") -> Table:
+def choose_sweep(tables: Table, overrides: Table, path: Path, site: Site) -> Table:
     """Return the tables of the sweep for GPUs; empty if the study's own ones hold.
 
     Inside an MPI job, this is collective.
@@ -91,14 +87,14 @@ def choose_sweep(tables: Table, overrides: Table, path: "Path", site: "Site") ->
     return chosen if devices or not _explain_cpus(site, ranks) else {}
 
 
-def count_default_ranks(site: "Site") -> int:
+def count_default_ranks(site: Site) -> int:
     """Return the ranks of the sweep for GPUs on a lone host; 0 if a job decides."""
     is_given = site.rank_nodes or site.machine.node_sizes or _job_holds_gpus(site)
     is_open = site.nodes_of != "network" and not is_given and _is_on_one_host(site)
     return max(_count_host_gpus(site), size_fit.MIN_RANKS) if is_open else 0
 
 
-def choose_device(study: Study, site: "Site") -> Study:
+def choose_device(study: Study, site: Site) -> Study:
     """Move a sweep, or a job's study with an emulated size, to its site's GPUs.
 
     Inside an MPI job, this is collective.
@@ -151,7 +147,7 @@ def check_own_gpus(
         )
 
 
-def _use_job_gpus(study: Study, site: "Site") -> Study:
+def _use_job_gpus(study: Study, site: Site) -> Study:
     is_sweep = bool(protocols.find(study.tables))
     remedy = _find_missing_library(study) if site.trains else ""
     if site.trains and is_sweep and _is_emulated(study):
@@ -169,14 +165,14 @@ def _use_job_gpus(study: Study, site: "Site") -> Study:
     )
 
 
-def _job_holds_gpus(site: "Site") -> bool:
+def _job_holds_gpus(site: Site) -> bool:
     slurm = site.machine.slurm
     if slurm and not environment.launcher_world_size() and gpus.count_per_node(slurm):
         return True
     return site.nodes_of == "job" and allocated_gpus.are_allocated()
 
 
-def _host_has_gpus(site: "Site") -> bool:
+def _host_has_gpus(site: Site) -> bool:
     """Return whether the ranks start where this host's GPUs are, and may use them."""
     if site.machine.slurm and not environment.launcher_world_size():
         return False
@@ -186,7 +182,7 @@ def _host_has_gpus(site: "Site") -> bool:
     )
 
 
-def _is_on_one_host(site: "Site") -> bool:
+def _is_on_one_host(site: Site) -> bool:
     machine = site.machine
     if site.rank_nodes:
         return len(set(site.rank_nodes)) == 1
@@ -198,7 +194,7 @@ def _is_on_one_host(site: "Site") -> bool:
     )
 
 
-def _count_host_gpus(site: "Site") -> int:
+def _count_host_gpus(site: Site) -> int:
     """Return the most GPUs that the ranks have on one host; collective."""
     if not site.rank_nodes:
         return len(size_fit.list_visible_gpus())
@@ -206,7 +202,7 @@ def _count_host_gpus(site: "Site") -> int:
     return limit.per_node if limit else 0
 
 
-def _suits_host(study: Study, site: "Site") -> bool:
+def _suits_host(study: Study, site: Site) -> bool:
     """Return whether a sweep can use the GPUs of a host; if not, print the reason."""
     reason = _find_missing_library(study)
     if not reason and _is_emulated(study):
@@ -218,7 +214,7 @@ def _suits_host(study: Study, site: "Site") -> bool:
     return not reason
 
 
-def _explain_cpus(site: "Site", ranks: int) -> str:
+def _explain_cpus(site: Site, ranks: int) -> str:
     """Return why `ranks` that sleep would not measure the GPUs of a host, or ""."""
     if not cuda_environment.has_cupy():
         return _describe_missing_cupy()
