@@ -2,13 +2,17 @@
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from statistics import median
 from typing import NamedTuple
+
+from msgspec import structs
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.config.cells import node_forms
 from dsgd_bench.config.cells.form_choice import CLOSE_FACTOR
 from dsgd_bench.config.cells.forms import MIN_LOADED_RATIO
+from dsgd_bench.config.cells.formula import BUDGET_FACTOR
 from dsgd_bench.io.omission_reason import (
     CLEARLY_FASTER,
     HOPELESS_CAUSE,
@@ -27,6 +31,10 @@ TRAINED_UNDER_DELAYS = 2
 CLEAR_FACTOR = 1.3
 """Ratio of the predicted times from which a row trains only its faster group size. The
 predicted samples of groups are rough."""
+
+HOPELESS_RATIO = 2.0
+"""Ratio to the best predicted time from which a rival that needs far too many samples
+does not train."""
 
 
 class Selection(NamedTuple):
@@ -55,8 +63,12 @@ def select_rows(forms: Sequence[Form], *, keeps_best_only: bool = False) -> Sele
     for form in best:
         if form in idle:
             selection.omitted.append(Omitted(form.trial, IDLE_LINKS))
-        elif keeps_best_only and (omitted := _omit_rival(form, forms)):
-            selection.omitted.append(omitted)
+        elif keeps_best_only and _is_predicted_rival(form):
+            choice = _choose_rival(form, forms)
+            if isinstance(choice, Form):
+                selection.forms.append(choice)
+            else:
+                selection.omitted.append(choice)
         elif faster := _find_faster_group_size(form, best):
             name = (
                 node_forms.NAME
@@ -98,25 +110,31 @@ def explain_omission(form: Form, best: Form) -> Omitted:
     return form.omit(detail + doubt)
 
 
-def _omit_rival(form: Form, forms: Sequence[Form]) -> Omitted | None:
-    """Return the record that a rival's form is not its best one, or is hopeless."""
-    if form.is_all_reduce or form.trial.origins.get("rate") != "formula":
-        return None
-    row = [other for other in forms if other.trial.cell.row == form.trial.cell.row]
-    if sort_by_time(row)[0].seconds < math.inf or not form.hopeless_samples:
-        is_best = form is sort_by_time(row)[0]
-        detail = f"probes predict that another form {CLEARLY_FASTER}"
-        return None if is_best else form.omit(detail)
+def _is_predicted_rival(form: Form) -> bool:
+    return not form.is_all_reduce and form.trial.origins.get("rate") == "formula"
 
-    best = min(row, key=lambda other: other.hopeless_samples * other.pace)
+
+def _choose_rival(form: Form, forms: Sequence[Form]) -> Form | Omitted:
+    """Return the form in which a rival's family trains, or why it does not."""
+    row = [other for other in forms if other.trial.cell.row == form.trial.cell.row]
+    best = sort_by_time(row)[0]
+    is_hopeless = best.seconds == math.inf and form.hopeless_samples > 0
+    if is_hopeless:
+        best = min(row, key=lambda other: other.hopeless_samples * other.pace)
     if form.family != best.family:
         return form.omit(f"probes predict that another form {CLEARLY_FASTER}")
-    if form.is_required or form.trial.origins["budget"] == "written":
-        return None
-    seconds, kind = best.hopeless_samples * best.pace, best.trial.algorithm.kind
+    if not (is_hopeless and best.timing) or form.trial.origins["budget"] == "written":
+        return best
+
+    # On very slow links, the others may take as long for their far fewer samples.
+    seconds, trial = best.hopeless_samples * best.pace, best.trial
+    if best.is_required or seconds < HOPELESS_RATIO * min(x.seconds for x in forms):
+        epochs = BUDGET_FACTOR * best.hopeless_samples / best.timing.epoch_samples
+        budget = structs.replace(trial.budget, epochs=round(epochs, 1))
+        return replace(best, trial=structs.replace(trial, budget=budget))
+    kind = trial.algorithm.kind
     detail = f"probes predict {format_roughly(seconds)}; --add {kind} trains it"
-    reason = OmissionReason.create(HOPELESS_CAUSE, detail, seconds)
-    return Omitted(best.trial, reason)
+    return Omitted(trial, OmissionReason.create(HOPELESS_CAUSE, detail, seconds))
 
 
 def _list_idle(forms: Sequence[Form]) -> list[Form]:

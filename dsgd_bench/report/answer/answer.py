@@ -103,7 +103,9 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
 
     code, further_code = training.list_notes(shown)
     opening = scaling.find_opening(columns)
-    has_winners = winner_grid.has_grid(columns)
+    has_winners, sizes = winner_grid.has_grid(columns), None
+    if opening:
+        sizes = scaling.build_section(opening, names_winners=not has_winners)
     brief = [*_list_notes(columns, shown, opening), *code]
     caveats = [
         verdict.describe_short_runs([column.verdict for column in columns]),
@@ -131,8 +133,7 @@ def _build_answer(columns: Sequence[Column]) -> Overview:
         has_grid=True,
         winners=winner_grid.build_section(columns) if has_winners else None,
         costs=costs.build_section(columns, has_grid=has_winners),
-        scaling=opening
-        and scaling.build_section(opening, names_winners=not has_winners),
+        scaling=sizes,
     )
 
 

@@ -29,7 +29,7 @@ SWEEP = {
 }
 
 
-def answer_with_broadcast(seconds, changes=None):
+def answer_with_broadcast(seconds, changes=None, transfers=None):
     """Return the last batch on links whose all-reduce is much faster than a step."""
 
     def alter(purpose, trial, run):
@@ -39,7 +39,8 @@ def answer_with_broadcast(seconds, changes=None):
             )
         return run
 
-    return Model(transfers={"dasgd": 1e-5}, alter=alter).answer(changes, SWEEP)
+    transfers = {"dasgd": 1e-5} | (transfers or {})
+    return Model(transfers=transfers, alter=alter).answer(changes, SWEEP)
 
 
 def list_dasgd(answer):
@@ -69,7 +70,15 @@ def test_a_hopeless_broadcast_trains_only_on_request():
     # Each step of lag costs 64 steps, and an update is 1.5 broadcasts late.
     expected = 64 * 1.5 * seconds * (1 - 1 / 8) ** 1.5
     assert reason.round_seconds == pytest.approx(expected, rel=0.05)
-    assert list_dasgd(answer_with_broadcast(seconds, {"benchmark.add": ["dasgd"]}))
+    (added,) = list_dasgd(answer_with_broadcast(seconds, {"benchmark.add": ["dasgd"]}))
+    step_samples = added.ranks * added.step_batch
+    steps = expected / GRADIENT_SECONDS / added.compute.accumulation
+    assert added.budget.epochs * EPOCH > steps * step_samples
+
+
+def test_many_samples_are_not_hopeless_if_the_others_take_as_long():
+    transfers = dict.fromkeys(("allreduce", "adpsgd", "sgp", "odsgd"), 50.0)
+    assert list_dasgd(answer_with_broadcast(4.0, transfers=transfers))
 
 
 @pytest.mark.parametrize(("period", "expected"), [(0.5, 0), (2.5, 2.5), (50, 11)])
