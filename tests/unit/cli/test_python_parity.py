@@ -27,7 +27,12 @@ pytestmark = pytest.mark.slow
 
 COMMAND = re.compile(r"dsgd-bench ((?:run|simulate|plan|submit) sweep\b[^`|#\n]*)")
 
-TEMPLATES = {"model.py": "workload", "train.py": "workload", "lazy.py": "algorithm"}
+TEMPLATES = {
+    "job.py": "workload",
+    "model.py": "workload",
+    "train.py": "workload",
+    "lazy.py": "algorithm",
+}
 
 
 MACHINE = """\
