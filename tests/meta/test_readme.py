@@ -46,4 +46,6 @@ def test_a_dry_run_prints_the_node_hours_of_the_readme(tmp_path, monkeypatch, ca
     assert dispatch.main([*shlex.split(submit)[1:], "--dry-run"]) == 0
     out = capsys.readouterr().out
     (hours,) = re.findall(r"(\S+) node-hours estimated", out)
-    assert f"estimates {float(hours):.1g} node-hours" in README.read_text()
+    (stated,) = re.findall(r"estimates (\S+) node-hours", README.read_text())
+    # The estimate includes work that is timed on this host.
+    assert float(hours) == pytest.approx(float(stated), rel=0.5)

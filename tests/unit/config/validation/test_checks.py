@@ -112,7 +112,7 @@ def test_rejects_empty_budget_and_lists_its_keys(error_message):
 def test_accepts_stragglers_with_emulated_compute(study):
     (only,) = study(MINIMAL_STUDY, [SLOW + EMULATED + "slowdown.ranks=[3]"]).trials
     assert only.slowdown == SlowdownSpec("constant", (3,), 10.0)
-    assert only.compute == ComputeSpec("emulated", 0.01)
+    assert only.compute == ComputeSpec("emulated", 0.01, update="added")
 
 
 GRAPH_STUDY_HEADER = """
