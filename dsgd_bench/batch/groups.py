@@ -16,9 +16,6 @@ from dsgd_bench.spec.batch import LocalSpec, SlurmSpec, parse_time_limit
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import Study, Trial
 
-JOBS_FOLDER = "jobs"
-"""Name of the subfolder of a study's results that holds its jobs."""
-
 TIME_FACTOR, STARTUP_SECONDS = 2.0, 240.0
 """A derived time limit has this multiple of the estimate, and time for the start."""
 

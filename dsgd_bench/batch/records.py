@@ -10,12 +10,14 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from dsgd_bench.batch.script import TRIALS_FILE
 from dsgd_bench.errors import TraceError
 from dsgd_bench.io import files
 from dsgd_bench.spec.batch import BatchSystemName
 
-RECORD_FILE = "submitted.json"
+JOBS_FOLDER = "jobs"
+"""Name of the subfolder of a study's results that holds its jobs."""
+
+RECORD_FILE, TRIALS_FILE = "submitted.json", "trials.txt"
 
 JobId = Annotated[str, Meta(pattern=r"\A[0-9]{0,10}\Z")]
 

@@ -21,7 +21,7 @@ from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.escape import printable
 
-SCRIPT_FILE, TRIALS_FILE, MACHINE_FOLDER = "job.sh", "trials.txt", "machine"
+SCRIPT_FILE, MACHINE_FOLDER = "job.sh", "machine"
 """Names in a job's folder: the script, the trial list and the machine file's folder."""
 
 STUDY_FOLDER = "study"

@@ -6,7 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from dsgd_bench.batch import records, registry, states
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission
+from dsgd_bench.batch.groups import Submission
+from dsgd_bench.batch.records import JOBS_FOLDER
 from dsgd_bench.cli import login_node
 from dsgd_bench.cli.tune_option import tune_request
 from dsgd_bench.errors import LaunchError

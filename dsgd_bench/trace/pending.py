@@ -12,8 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dsgd_bench.batch import records
-from dsgd_bench.batch.groups import JOBS_FOLDER
-from dsgd_bench.batch.script import TRIALS_FILE
+from dsgd_bench.batch.records import JOBS_FOLDER, TRIALS_FILE
 from dsgd_bench.config import naming
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import TraceError

@@ -39,7 +39,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--include-source",
         action="store_true",
-        help="store the source code of your plug-ins and their modules",
+        help="store the source code of your plug-ins and their modules, unfiltered",
     )
     command.set_defaults(handler=execute)
 

@@ -5,7 +5,7 @@ import math
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.display_names import name_slowdown
 from dsgd_bench.analysis.winners import median_seconds
-from dsgd_bench.report.file_names import PAGE
+from dsgd_bench.io.report_files import PAGE
 from dsgd_bench.report.platform import describe_platform
 from dsgd_bench.report.study import StudyReport
 from dsgd_bench.report.tables import renderers, results

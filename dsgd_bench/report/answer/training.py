@@ -52,19 +52,18 @@ def list_notes(shown: Sequence[Column]) -> tuple[list[Note], list[Note]]:
     """Return the changes that the headline advises, and those of all other rows.
 
     Both are empty unless the study trains a workload. An unreliable result advises
-    nothing, so all its code is in the second list.
+    nothing, so it has no code.
     """
     columns = [x for x in shown if x.trial.is_workload]
     if not columns:
         return [], []
     headline = choose_headline(columns)
-    is_reliable = headline.verdict.result.outcome is not Outcome.UNRELIABLE
     brief: list[Note] = []
     further: list[Note] = []
     for column in columns:
         for index, config in enumerate(_list_compared(column)):
             if lines := _format_row(config, column):
-                is_brief = is_reliable and column is headline and index == 0
+                is_brief = column is headline and index == 0
                 note = Note(LABEL, "\n".join(lines), is_code=True)
                 (brief if is_brief else further).append(note)
     if brief:
@@ -77,7 +76,7 @@ def _list_compared(column: Column) -> list[ConfigSummary]:
     """Return the row that a result advises, and then its other compared rows."""
     result = column.verdict.result
     first = result.advised or result.baseline or column.verdict.fastest
-    if first is None:
+    if first is None or result.outcome is Outcome.UNRELIABLE:
         return []
     sides = [x for x in (result.rival, result.baseline) if x and x is not first]
     return [first, *(x for x in sides if median_seconds(x) < inf)]

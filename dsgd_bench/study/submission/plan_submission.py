@@ -7,7 +7,8 @@ from functools import partial
 from msgspec import structs
 
 from dsgd_bench.batch import records, registry, states
-from dsgd_bench.batch.groups import JOBS_FOLDER, Submission, TrialGroup
+from dsgd_bench.batch.groups import Submission, TrialGroup
+from dsgd_bench.batch.records import JOBS_FOLDER
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize

@@ -12,7 +12,7 @@ from pathlib import Path
 from dsgd_bench.algorithms import BALANCED
 from dsgd_bench.analysis.selection.folder import list_withdrawn, read_missing
 from dsgd_bench.batch import records, registry, states
-from dsgd_bench.batch.groups import JOBS_FOLDER
+from dsgd_bench.batch.records import JOBS_FOLDER
 from dsgd_bench.config import inputs, naming
 from dsgd_bench.config.identity import has_earlier_rule, trial_id, unhashed_id
 from dsgd_bench.config.standard.benchmark_forms import FORMS

@@ -13,7 +13,7 @@ from dsgd_bench.batch.records import RECORD_FILE, JobRecord
 from dsgd_bench.errors import DsgdError, TraceError
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.io import files, trial_folder, user_text
-from dsgd_bench.report.file_names import FILE_SIGNATURES
+from dsgd_bench.io.report_files import FILE_SIGNATURES
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.tools.bench import output

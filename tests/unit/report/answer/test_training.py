@@ -267,11 +267,9 @@ def test_a_form_that_no_loop_runs_is_replaced_by_the_fastest_that_one_does():
     assert all(line.startswith("# ") for line in code.splitlines())
 
 
-def test_an_unreliable_result_has_its_code_only_in_the_details():
+def test_an_unreliable_result_has_no_code():
     rows = make_row(SGP, 1.0, {}), disturb(make_row(ALL_REDUCE, 2.0, {}), 0.9)
-    brief, further = training.list_notes(list_columns([single_verdict(*rows)]))
-    assert not brief
-    assert len(further) == 2
+    assert training.list_notes(list_columns([single_verdict(*rows)])) == ([], [])
 
 
 def test_only_a_workload_gets_code():

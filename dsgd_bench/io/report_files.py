@@ -1,6 +1,7 @@
-"""File names of a report, and a check that avoids overwriting unrelated files."""
+"""The files of a report, which are replaced or removed unless they are unrelated."""
 
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from dsgd_bench.io import files
@@ -37,3 +38,11 @@ def is_unrelated_file(path: Path) -> bool:
     except OSError:
         return False
     return bool(beginning) and not FILE_SIGNATURES[path.name].match(beginning)
+
+
+def remove_report(folder: Path) -> None:
+    """Remove the text files of a folder's report, which ``report`` can write again."""
+    for name in FILE_SIGNATURES:
+        if not is_unrelated_file(folder / name):
+            with suppress(OSError):  # the trials report a folder that is read-only
+                (folder / name).unlink()

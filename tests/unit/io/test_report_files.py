@@ -2,7 +2,7 @@
 
 import pytest
 
-from dsgd_bench.report.file_names import MARKDOWN, is_unrelated_file
+from dsgd_bench.io.report_files import MARKDOWN, is_unrelated_file
 
 
 @pytest.mark.parametrize(
