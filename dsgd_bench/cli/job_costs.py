@@ -103,7 +103,10 @@ def _describe_assumptions(groups: Sequence[TrialGroup]) -> Iterator[str]:
     if any(group.is_awaited for group in groups[:-1]):
         yield "the other jobs wait for the first one, because they need its runs"
     if len(groups) > 1 and all(group.runs_alone for group in groups):
-        yield "the jobs run one after another, because they could share switches"
+        yield (
+            "the jobs run one after another, because they could share switches: submit "
+            "adds a --dependency on the previous job to each script"
+        )
     trials = [trial for group in groups if not group.plan for trial in group.trials]
     if any(map(gpu_estimate.applies_to, trials)):
         yield gpu_estimate.NOTE

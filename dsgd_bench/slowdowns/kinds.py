@@ -12,6 +12,7 @@ file and on ``tests/unit/slowdowns``, and ``make reference``.
 
 import sys
 from abc import ABC, abstractmethod
+from functools import cache
 from typing import Any, ClassVar
 
 import numpy as np
@@ -212,8 +213,7 @@ class HeavyTailed(SlowdownKind):
         The cap leaves no simple closed form, so this averages the factor at `QUANTILES`
         quantiles of the maximum of `ranks` uniform variables.
         """
-        midpoints = ((i + 0.5) / QUANTILES for i in range(QUANTILES))
-        return sum(self.factor(q ** (1.0 / ranks)) for q in midpoints) / QUANTILES
+        return _integrate_slowest(self.spec, ranks)
 
     def factor(self, u: float) -> float:
         """Return the factor for ``U = 1 - u``."""
@@ -229,6 +229,13 @@ class HeavyTailed(SlowdownKind):
             tail = np.fmin((1.0 - u) ** (-1.0 / self.spec.alpha), sys.float_info.max)
             factors: NDArray[np.float64] = 1.0 + (self.spec.factor - 1.0) * (tail - 1)
         return factors.clip(max=MAX_TAIL_FACTOR)
+
+
+@cache  # a sweep's plan asks thousands of times
+def _integrate_slowest(spec: SlowdownSpec, ranks: int) -> float:
+    kind = HeavyTailed(spec)
+    midpoints = ((i + 0.5) / QUANTILES for i in range(QUANTILES))
+    return sum(kind.factor(q ** (1.0 / ranks)) for q in midpoints) / QUANTILES
 
 
 def _adapt_plugin(name: str, plugin: Any) -> type[SlowdownKind]:
