@@ -27,7 +27,7 @@ KINDS = ("allreduce", "adpsgd", "dasgd", "sgp", "odsgd-colocated")
 RANKS, SEEDS, EPOCHS, ACCURACY = 16, 3, 30, 0.75
 
 GRADIENT_SECONDS, MODEL_BYTES = 2.912e-3, 4 * 269_722
-"""The full ResNet-20 on an H200; see results/gpu/problems.txt."""
+"""The full ResNet-20 on an H200; see results/gpu/h200-rates.csv."""
 
 
 def reduce_study() -> dict[str, Any]:

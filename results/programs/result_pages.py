@@ -8,7 +8,8 @@ behind each part are then recorded in results/sources.json, and the tables and f
 are rewritten.
 
 A page requests a table with a comment that has the name of a function in `BLOCKS` and
-its arguments, followed by ``<!-- end -->``.
+its arguments, followed by ``<!-- end -->``. A section that names a part after
+``PARTS=`` gets a notice below its heading while that part is due.
 """
 
 import argparse
@@ -82,6 +83,9 @@ TABLES = [
 ]
 BLOCKS = {block.__name__: block for block in (output, *TABLES)}
 BLOCK = re.compile(rf"<!-- ({'|'.join(BLOCKS)})\b(.*?) -->\n(?s:.*?)<!-- end -->")
+
+DUE_NOTICE = re.compile(r"<!-- due -->\n(?s:.*?)<!-- end -->\n\n")
+SECTION = re.compile(r"(?ms)^(#{2,} [^\n]*\n\n)(.*?)(?=^#{2,} |\Z)")
 
 SHELL_FUNCTIONS = r"""
 terminal() { NO_COLOR=1 COLUMNS=100 script -qec "$* 2>/dev/null" /dev/null >"$WORK/tty"
@@ -159,6 +163,26 @@ def measure(name: str) -> bool:
     return process.returncode == 0
 
 
+def mark_due_parts(text: str) -> str:
+    """Return a page with a notice in each section that quotes a part that is due."""
+    records = recorded_sources()
+
+    def marked(section: re.Match[str]) -> str:
+        heading, body = section.groups()
+        named = " ".join(re.findall(r'PARTS=("[^"]+"|[a-z-]+)', body)).replace('"', "")
+        notices = ""
+        for name in dict.fromkeys(named.split()):
+            if "due" in records.get(name, {}):
+                notices += (
+                    f"<!-- due -->\n\n*The figures of the part `{name}` are from an "
+                    f"earlier version (commit {records[name]['commit']}), and are due "
+                    "to be measured again.*\n\n<!-- end -->\n\n"
+                )
+        return heading + notices + body
+
+    return SECTION.sub(marked, DUE_NOTICE.sub("", text))
+
+
 def current_pages() -> dict[Path, str]:
     """Return the up-to-date text of every page that has a `BLOCK`."""
 
@@ -171,7 +195,7 @@ def current_pages() -> dict[Path, str]:
     for path in (ROOT / "README.md", checks, *ROOT.glob("docs/*/*.md")):
         text, count = BLOCK.subn(filled, path.read_text(encoding="utf-8"))
         if count:
-            pages[path] = text
+            pages[path] = mark_due_parts(text)
     return pages
 
 

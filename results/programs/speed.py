@@ -171,9 +171,23 @@ def draw() -> None:
     output_file.write(FIGURES / "speed.png", plot)
 
 
+def gpu_table(experiment: str) -> str:
+    """Return the milliseconds of one experiment on a real GPU."""
+    rows = [x for x in read_rows("gpu/h200-steps.csv") if x["experiment"] == experiment]
+    variants = list(dict.fromkeys(row["variant"] for row in rows))
+    cases: dict[str, dict[str, str]] = {}
+    for row in rows:
+        cases.setdefault(row["case"], {})[row["variant"]] = row["milliseconds"]
+    lines = []
+    for case, times in cases.items():
+        lines.append((case, *(times.get(variant, "") for variant in variants)))
+    return markdown(("milliseconds", *variants), lines)
+
+
 TABLES = (
     balanced_table,
     exchange_table,
+    gpu_table,
     kernel_table,
     limits_table,
     loop_table,

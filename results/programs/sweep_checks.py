@@ -40,7 +40,7 @@ from dsgd_bench.study.stacked.problem import RunSettings
 FILE = "reference/sweep-checks.csv"
 CHOOSING_SEEDS, CHECKING_SEEDS = range(500, 503), range(1000, 1020)
 
-DELAYS, LARGE = "random delays", "large messages"
+DELAYS, LARGE = "random delays", "slow links"
 SHIPPED = "the sweep"
 
 CHALLENGERS = {"other settings": (1,), "and micro-batch": (0.5, 1, 1.5)}

@@ -37,11 +37,11 @@ OUR_VARIANTS = "adpsgd-shared", "odsgd-colocated"
 
 CONDITION_LABELS = {
     "no slowdown": "no slowdown",
-    "one rank 10 times slower": "one rank 10 times slower",
+    "one rank 10 times slower": "one rank 10\N{MULTIPLICATION SIGN} slower",
     "random delays": "random delays",
-    "large messages, throttled": "large messages at 2.5 Gbit/s",
+    "large messages, throttled": "slow links",
 }
-"""The README's label for each condition that it shows, by its name in `TIMES`."""
+"""The answer's name for each condition of the README, by its name in `TIMES`."""
 
 Record = dict[str, object]
 

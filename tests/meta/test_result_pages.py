@@ -87,6 +87,21 @@ def test_tables_and_quoted_output_match_their_data_files():
         assert path.read_text() == text, f"{path}: run make results PARTS=pages"
 
 
+def test_a_section_is_marked_only_while_its_part_is_due(monkeypatch):
+    records = {"loop": {"commit": "0123abcd", "due": {}}, "links": {"commit": "4567"}}
+    monkeypatch.setattr(script, "recorded_sources", lambda: records)
+    current = "## Links\n\n`make results PARTS=links`\n\n"
+    page = f'{current}## Loops\n\n`make results PARTS="links loop"`\n'
+    marked = script.mark_due_parts(page)
+    assert marked.startswith(f"{current}## Loops\n\n<!-- due -->")
+    assert re.findall(r"`(\w+)` are from .*commit (\w+)", marked) == [
+        ("loop", "0123abcd")
+    ]
+    assert script.mark_due_parts(marked) == marked
+    del records["loop"]["due"]
+    assert script.mark_due_parts(marked) == page
+
+
 def test_a_part_stays_in_the_folder_from_which_it_removes_its_hosts():
     parts = {name: part["commands"] for name, part in script.PARTS.items()}
     with_hosts = {name: text for name, text in parts.items() if "trap 'jobs/" in text}

@@ -11,7 +11,7 @@ Staging adds no cost to NCCL's collectives, to kernels that access host memory, 
 
 Every simulation of a cluster with GPUs, and `recommend`, assume a nominal PCIe 4.0
 x16 bus (252 Gbit/s) for each GPU, and 40 Gbit/s for a core, from the 100 MiB host
-exchange in ``results/gpu/transports.txt``. That is a best case: real GPUs and NICs may
+exchange in ``results/gpu/h200-rates.csv``. That is a best case: real GPUs and NICs may
 share a PCIe switch, whose uplink a staged byte crosses twice. To model that, lower
 ``network.staging.bandwidth``. AD-PSGD averages staged 16-bit models on one core,
 at the cost of 4/3 of a pass over the float32 model.

@@ -55,7 +55,7 @@ MAX_STAND_IN_PARAMETERS = 2_000_000
 """The largest model for GPUs that planning runs on the CPU, to bound its time."""
 
 HOST_AVERAGING_RATE = 1.8e9
-"""Bytes per second of an all-reduce in host memory, from results/gpu/transports.txt."""
+"""Bytes per second of an all-reduce in host memory, from results/gpu/h200-rates.csv."""
 
 TRACE_SECONDS = 0.7
 """CPU time to write the trace of a simulated trial, and to report on it."""
