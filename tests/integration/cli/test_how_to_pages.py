@@ -49,10 +49,8 @@ def saving_sharing_and_reading(follow):
     (saving,) = (x for x in commands(HOW_TO / "own-problem.md") if "--save-models" in x)
     follow(*saving)
     (trace,) = map(str, Path().glob("results/smoke/*/trace.h5"))
-    (replay,) = commands(HOW_TO / "troubleshooting.md")
     analysis = commands(HOW_TO / "analysis.md")
-    sharing = [words for words in analysis if words[0] in ("bundle", "verify")]
-    for words in (*sharing, replay):
+    for words in (x for x in analysis if x[0] in ("replay", "bundle", "verify")):
         follow(*(trace if word.endswith("ID/trace.h5") else word for word in words))
     (code,) = code_blocks(HOW_TO / "../reference/output.md", "python")
     exec(code.replace("results/smoke/ID/trace.h5", trace) + "trace.close()", {})
