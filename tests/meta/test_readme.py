@@ -36,16 +36,16 @@ def test_the_example_prints_the_waits(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_dry_run_prints_the_node_hours_of_the_readme(tmp_path, monkeypatch, capsys):
+def test_plan_prints_the_gpu_hours_of_the_readme(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    new, submit, *_ = readme_block("dsgd-bench submit")
+    *_, new, plan, _, _ = readme_block("dsgd-bench submit")
     assert dispatch.main(shlex.split(new, comments=True)[1:]) == 0
-    (setting,) = re.findall(r"ranks_per_node = \d+", new)
     machine = Path("cluster.toml")
-    machine.write_text(re.sub(r"(?m)^ranks_per_node.*", setting, machine.read_text()))
-    assert dispatch.main([*shlex.split(submit)[1:], "--dry-run"]) == 0
-    out = capsys.readouterr().out
-    (hours,) = re.findall(r"(\S+) node-hours estimated", out)
-    (stated,) = re.findall(r"estimates (\S+) node-hours", README.read_text())
+    for key, value in re.findall(r"(\w+) = (\d+)", new):
+        text = re.sub(rf"(?m)^{key} = .*", f"{key} = {value}", machine.read_text())
+        machine.write_text(text)
+    assert dispatch.main(shlex.split(plan)[1:]) == 0
+    (hours,) = re.findall(r"(\S+) GPU-hours", capsys.readouterr().out)
+    (stated,) = re.findall(r"estimates (\S+) GPU-hours", README.read_text())
     # The estimate includes work that is timed on this host.
-    assert float(hours) == pytest.approx(float(stated), rel=0.5)
+    assert float(hours) == pytest.approx(float(stated), rel=0.2)

@@ -20,7 +20,7 @@ from tests.support.manual import readme_block
 from tests.support.runs.summaries import read_verdicts
 
 # Read at collection, so that CI notices a changed README without running the jobs.
-NEW_MACHINE, SUBMIT, REPORT, *_ = readme_block("dsgd-bench submit")
+*_, NEW_MACHINE, PLAN, SUBMIT, REPORT = readme_block("dsgd-bench submit")
 
 STUDY = """\
 study = { ranks = [2, 4, 6], budget = { steps = 4 }, repeats = 1 }
@@ -45,7 +45,8 @@ def test_the_sweep_of_the_readme_ends_in_a_report(slurm: Slurm):
         return slurm.check_output(sys.executable, "-m", "dsgd_bench", *words, *options)
 
     run(NEW_MACHINE)
-    submit = SUBMIT.replace("--nodes 2,4", "--nodes 1,2,4")
+    run(PLAN)
+    submit = SUBMIT.replace("--nodes 1,2,4,8,16", "--nodes 1,2,4")
     run(submit, "--algorithms=sgp", "--slowdowns=none")
     wait_until(lambda: not slurm.jobs(), 3 * JOB_SECONDS, slurm.printed)
     run(REPORT)
