@@ -44,6 +44,8 @@ def test_plan_prints_the_gpu_hours_of_the_readme(tmp_path, monkeypatch, capsys):
     for key, value in re.findall(r"(\w+) = (\d+)", new):
         text = re.sub(rf"(?m)^{key} = .*", f"{key} = {value}", machine.read_text())
         machine.write_text(text)
+    (gigabits,) = re.findall(r"(\d+) Gbit/s, `plan`", README.read_text())
+    machine.write_text(f"{machine.read_text()}[links]\nbandwidth = {gigabits}e9\n")
     assert dispatch.main(shlex.split(plan)[1:]) == 0
     (hours,) = re.findall(r"(\S+) GPU-hours", capsys.readouterr().out)
     (stated,) = re.findall(r"estimates (\S+) GPU-hours", README.read_text())
