@@ -135,8 +135,13 @@ def test_a_command_of_the_manual_has_the_trials_of_its_keys(
     request = parse_request(*words)
     expected = resolve(request).study
     start, options = db.run, {"machine": request.cluster.machine}
+    cluster = request.cluster
+    if cluster.bandwidth:  # Python takes these two options from a machine file
+        keys = f"ranks_per_node = {cluster.gpus_per_node or 0}\n"
+        Path("own.toml").write_text(f"{keys}links.bandwidth = {cluster.bandwidth}\n")
+        options["machine"] = "own.toml"
     if words[0] == "simulate":
         start = db.simulate
-        options |= {"ranks": request.ranks or None, "profile": request.cluster.profile}
+        options |= {"ranks": request.ranks or None, "profile": cluster.profile}
     found = find_trials(start, db.read_study(*translate(request)), **options)
     assert found == sorted(map(trial_id, expected.trials))
