@@ -2,6 +2,7 @@
 
 The runs of the pilot, the probes and the race are kept in subfolders. Those that the
 answer shows are copied into the study's folder, which is all that a report reads.
+`Driver` hands each batch to `StageRuns` or to `AnswerRuns` accordingly.
 """
 
 import filecmp
@@ -9,8 +10,9 @@ import hashlib
 import math
 import shutil
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
@@ -114,9 +116,8 @@ def begin_sweep(study: Study, results: Path, venue: Venue) -> None:
         pending.begin(folder, key, sizes, reserves=not first.is_last)
     if key and is_stored:
         planned = first.trials if first.is_last else study.trials
-        if planned and (
-            line := new_trials.explain(planned, folder, are_final=first.is_last)
-        ):
+        line = planned and new_trials.explain(planned, folder, are_final=first.is_last)
+        if line:
             printing.print_stderr(line)
     if is_stored and not first.is_last:  # each batch reviews only its own subfolder
         review.review_all_stages(study, results, venue)
@@ -155,111 +156,141 @@ class OutdatedRunError(Exception):
 
 
 class Driver:
-    """One command's passage through the batches of a study.
-
-    Attributes
-    ----------
-    answer, outcome : Study and StudyOutcome
-        The trials of the answer so far, including the omitted ones, and their outcome.
-    """
+    """One command's passage through the batches of a study."""
 
     def __init__(self, study: Study, place: Place) -> None:
-        self._study, self._place = study, place
-        self._folder = place.results / study.name
-        self._places = TrialLocator(self._folder)
-        self.answer, self.outcome = (
-            study,
-            StudyOutcome(self._folder, 0.0, place.machine),
-        )
-        self._answered: set[str] = set()
-        self._raced: dict[str, TrialFolder] = {}
-        self._has_raced_anew = False
-        self._counts = dict.fromkeys(Purpose, 0)
-        self._given_up: list[TrialFolder] = []
-        self._notes: set[str] = set()
+        self._announce = place.announce
+        self._stages = StageRuns(study, place)
+        self._answer = AnswerRuns(study, place, self._stages)
+        self._announced: set[str] = set()
 
     def sweep(self, experiment: Experiment) -> tuple[StudyOutcome, Study]:
         """Drive the whole plan; see `run_sweep`."""
         while True:
-            with suppress(OutdatedRunError):  # it starts again, as after a stop
+            try:
                 self.drive(plan.sweep(experiment))
                 break
-            self._counts = dict.fromkeys(Purpose, 0)
-        self.outcome.planned = self.answer.trials
-        return self.outcome, self.answer
+            except OutdatedRunError:  # the plan starts again, as after a stop
+                self._stages.counts.clear()
+        outcome, study = self._answer.outcome, self._answer.study
+        outcome.planned = study.trials
+        return outcome, study
 
     def drive(self, stage: Stage[Result]) -> Result | None:
         """Run a stage; return its result, unless a trial of the answer has none."""
         try:
             return drive(stage, self.obtain)
         except FailedRunError:
-            for folder in self._given_up:  # so that the next command tries them again
+            for folder in self._stages.given_up:  # the next command tries them again
                 move_aside(folder, has_ended)
             raise
 
     def obtain(self, batch: Batch) -> list[Run] | None:
         """Run the trials of a batch that have not finished, and return all runs."""
         for note in batch.notes:
-            if note not in self._notes:
-                self._place.announce(note)
-            self._notes.add(note)
+            if note not in self._announced:
+                self._announce(note)
+                self._announced.add(note)
         if batch.purpose is Purpose.ANSWER:
-            return self._obtain_answer(batch)
-        # Only the runs of the answer are worth the space of their models.
-        due = [without_models(trial) for trial in batch.trials]
-        runs = self._obtain_aside({trial_id(x): x for x in due}, batch.purpose)
-        return [runs[trial_id(trial)] for trial in due]
+            return self._answer.obtain(batch)
+        return self._stages.obtain(batch)
 
-    def _obtain_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, Run]:
-        """Run trials in the subfolder of a purpose, and return their runs by id."""
-        places = {x: TrialFolder(self._folder / purpose / x) for x in due}
-        failures = self._prepare_aside(due, purpose)
-        skipped = {x for x in due if due[x].mpi_ranks > self._place.max_ranks}
-        failures |= _read_larger_runs([places[name] for name in skipped])
-        remaining = [due[x] for x in due if x not in failures and x not in skipped]
-        tried: set[str] = set()
-        while remaining:
-            outcome = self._execute_aside(remaining, purpose)
-            skipped.update(map(trial_id, outcome.skipped))
-            for trial, reason in outcome.failed:
-                # One failure does not show that a form always crashes.
-                if trial_id(trial) in tried or not _may_leave_out(trial, reason):
-                    failures[trial_id(trial)] = reason
-                tried.add(trial_id(trial))
-            ended = failures.keys() | {x for x in due if places[x].is_settled}
-            remaining = [trial for name, trial in due.items() if name not in ended]
-            if remaining:
-                time.sleep(RETRY_SECONDS)
+
+class StageRuns:
+    """The runs of the pilot, the probes and the race, each in its stage's subfolder.
+
+    Attributes
+    ----------
+    raced : dict of str to TrialFolder
+        The race's finished runs by id, which the answer takes over.
+    has_raced_anew : bool
+        Whether any of these runs is from this command.
+    given_up : list of TrialFolder
+        The runs that this MPI job skips, because they have ended two earlier jobs.
+    counts : Counter
+        The runs that each stage has received, which number the lines of progress.
+    """
+
+    def __init__(self, study: Study, place: Place) -> None:
+        self._study, self._place = study, place
+        self._folder = place.results / study.name
+        self._answer_folders = TrialLocator(self._folder)
+        self.raced: dict[str, TrialFolder] = {}
+        self.has_raced_anew = False
+        self.given_up: list[TrialFolder] = []
+        self.counts: Counter[Purpose] = Counter()
+
+    def obtain(self, batch: Batch) -> list[Run]:
+        """Run the unfinished trials of a batch, and return all runs."""
+        purpose = batch.purpose
+        # Only the runs of the answer are worth the space of their models.
+        requested = [without_models(trial) for trial in batch.trials]
+        due = {trial_id(trial): trial for trial in requested}
+        folders = {name: TrialFolder(self._folder / purpose / name) for name in due}
+        failures, skipped = self._complete(due, folders, purpose)
 
         runs = {}
         for name, trial in due.items():
-            runs[name] = _read(trial, places[name], purpose, failures.get(name))
-            if purpose is Purpose.RACE and not runs[name].failure:
-                self._raced[name] = places[name]
-                self._has_raced_anew |= name not in skipped
-            self._counts[purpose] += 1
-            if purpose in SILENT and name not in skipped:
-                number = f"{SILENT[purpose]}, run {self._counts[purpose]}"
-                text = _describe(trial, runs[name], purpose)
-                self._place.announce(f"{number}: {text}")
-        if purpose is Purpose.RACE:
-            new = [places[name] for name in due if name not in skipped]
-            if any(map(disturbed_trials.set_aside_early_runs, new)):
-                raise OutdatedRunError
-        return runs
+            run = runs[name] = _read(trial, folders[name], purpose, failures.get(name))
+            is_new = name not in skipped
+            if purpose is Purpose.RACE and not run.failure:
+                self.raced[name] = folders[name]
+                self.has_raced_anew |= is_new
+            self.counts[purpose] += 1
+            if purpose in SILENT and is_new:
+                number = f"{SILENT[purpose]}, run {self.counts[purpose]}"
+                self._place.announce(f"{number}: {_describe(trial, run, purpose)}")
 
-    def _prepare_aside(self, due: dict[str, Trial], purpose: Purpose) -> dict[str, str]:
-        """Take over the answer's runs, and return the failures that this job skips."""
+        if purpose is Purpose.RACE:
+            for name, folder in folders.items():
+                is_new = name not in skipped
+                if is_new and disturbed_trials.set_aside_early_runs(folder):
+                    raise OutdatedRunError
+        return [runs[trial_id(trial)] for trial in requested]
+
+    def _complete(
+        self, due: dict[str, Trial], folders: dict[str, TrialFolder], purpose: Purpose
+    ) -> tuple[dict[str, str], set[str]]:
+        """Run trials until each has ended; return the failures and the skipped ids."""
         failures = {}
         for name, trial in due.items():
-            folder = TrialFolder(self._folder / purpose / name)
+            folder = folders[name]
             if purpose is Purpose.RACE and not folder.path.exists():
-                _copy_run(self._places.of(trial), folder)
+                _copy_run(self._answer_folders.of(trial), folder)
             if self._has_failed_for_good(trial, folder):
                 failures[name] = folder.reason
-        return failures
+        skipped = {x for x in due if due[x].mpi_ranks > self._place.max_ranks}
+        failures |= _read_larger_runs([folders[name] for name in skipped])
 
-    def _execute_aside(self, due: Sequence[Trial], purpose: Purpose) -> StudyOutcome:
+        remaining = [due[x] for x in due if x not in failures and x not in skipped]
+        failed_once: set[str] = set()
+        while remaining:
+            outcome = self._execute(remaining, purpose)
+            skipped.update(map(trial_id, outcome.skipped))
+            for trial, reason in outcome.failed:
+                name = trial_id(trial)
+                # One failure does not show that a form always crashes.
+                if name in failed_once or not _may_leave_out(trial, reason):
+                    failures[name] = reason
+                failed_once.add(name)
+            ended = failures.keys() | {x for x in due if folders[x].is_settled}
+            remaining = [trial for name, trial in due.items() if name not in ended]
+            if remaining:
+                time.sleep(RETRY_SECONDS)
+        return failures, skipped
+
+    def _has_failed_for_good(self, trial: Trial, folder: TrialFolder) -> bool:
+        """Return whether a run has ended two MPI jobs, so that this one skips it."""
+        has_crashed = folder.has_failed and _may_leave_out(trial, folder.reason)
+        if not (self._place.is_in_job and has_crashed and not folder.is_settled):
+            return False
+        if any(earlier.has_failed for earlier in trials.list_superseded(folder)):
+            self.given_up.append(folder)
+            return True
+        move_aside(folder, has_ended)
+        return False
+
+    def _execute(self, due: Sequence[Trial], purpose: Purpose) -> StudyOutcome:
         study = self._study
         runs = Study(purpose.value, study.path, tuple(due), parent=study.name)
         if self._place.reruns_disturbed and purpose is not Purpose.PILOT:
@@ -272,65 +303,69 @@ class Driver:
             )
         return outcome
 
-    def _has_failed_for_good(self, trial: Trial, folder: TrialFolder) -> bool:
-        """Return whether a run has ended two MPI jobs, so that this one skips it."""
-        has_crashed = folder.has_failed and _may_leave_out(trial, folder.reason)
-        if not (self._place.is_in_job and has_crashed and not folder.is_settled):
-            return False
-        if any(earlier.has_failed for earlier in trials.list_superseded(folder)):
-            self._given_up.append(folder)
-            return True
-        move_aside(folder, has_ended)
-        return False
 
-    def _obtain_answer(self, batch: Batch) -> list[Run] | None:
-        omitted = [each.trial for each in batch.omitted]
-        self.answer = structs.replace(self._study, trials=(*batch.trials, *omitted))
-        due = []
+class AnswerRuns:
+    """The runs of the answer, in the study's own folder.
+
+    Attributes
+    ----------
+    study, outcome : Study and StudyOutcome
+        The trials of the answer so far, including the omitted ones, and their outcome.
+    """
+
+    def __init__(self, study: Study, place: Place, stages: StageRuns) -> None:
+        self._study, self._place, self._stages = study, place, stages
+        folder = place.results / study.name
+        self._folders = TrialLocator(folder)
+        self._answered: set[str] = set()
+        self.study = study
+        self.outcome = StudyOutcome(folder, 0.0, place.machine)
+
+    def obtain(self, batch: Batch) -> list[Run] | None:
+        """Complete a batch; return its runs, or None if the plan must end here."""
+        omitted = [omission.trial for omission in batch.omitted]
+        self.study = structs.replace(self._study, trials=(*batch.trials, *omitted))
         is_round, key = bool(self._answered), _identify_command(self._study)
-        with self._place.record(self.answer, is_round=is_round, reservation=key):
-            for each in batch.omitted:
-                self._store_omission(each)
+        with self._place.record(self.study, is_round=is_round, reservation=key):
+            for omission in batch.omitted:
+                self._store_omission(omission)
+            due = []
             for trial in batch.trials:
                 name = trial_id(trial)
                 if name not in self._answered and not self._take_from_race(trial):
                     due.append(trial)
                 self._answered.add(name)
             if due:
-                self._execute_answer(due)
-            elif self._raced:  # this runs nothing, but reviews the folder's others
+                self._execute(due)
+            elif self._stages.raced:  # this runs nothing, but reviews the other trials
                 study = structs.replace(self._study, trials=tuple(batch.trials))
                 self._place.execute(study, self._place.results, True)
-            for each in batch.omitted:  # a review that finds stale trials removes these
-                self._store_omission(each)
-        outcome = self.outcome
-        if outcome.failed or outcome.stopped or outcome.locked:
+            for omission in batch.omitted:  # a review that finds stale trials drops it
+                self._store_omission(omission)
+
+        if self.outcome.failed or self.outcome.stopped or self.outcome.locked:
             return None
         if batch.is_last:
             return []
-        return [read_run(x, self._places.of(x), Purpose.ANSWER) for x in batch.trials]
+        return [read_run(x, self._folders.of(x), Purpose.ANSWER) for x in batch.trials]
 
-    def _execute_answer(self, due: Sequence[Trial]) -> None:
-        for trial in due:
-            if trial.cell.role:  # it may have lost to a form that this study lacks
-                self._places.of(trial).omitted.unlink(missing_ok=True)
-        study = structs.replace(self._study, trials=tuple(due))
-        if self._place.reruns_disturbed:
-            disturbed_trials.set_aside(study, self._place.results)
-        earlier, later = (
-            self.outcome,
-            self._place.execute(study, self._place.results, False),
-        )
-        self.outcome = replace(
-            later,
-            finished=earlier.finished + later.finished,
-            skipped=earlier.skipped + later.skipped,
-            confirmations=earlier.confirmations + later.confirmations,
-        )
+    def _store_omission(self, omitted: Omitted) -> None:
+        """Store why a row does not train, unless it has finished or is locked."""
+        folder = self._folders.of(omitted.trial)
+        if folder.omission == omitted.reason:
+            return
+        with lock.lock_folder(folder.path) as is_locked:
+            if is_locked and not folder.ready.exists():
+                trials.clear(folder, checkpoints=True)
+                Job(self._study.name, omitted.trial, self._place.machine).write(
+                    folder.job
+                )
+                folder.omit(omitted.reason)
 
     def _take_from_race(self, trial: Trial) -> bool:
         """Give a trial of the answer its run in the race, if it has one."""
-        source, target = self._raced.get(trial_id(trial)), self._places.of(trial)
+        source = self._stages.raced.get(trial_id(trial))
+        target = self._folders.of(trial)
         # Only a run of its own has models, which a later command must not displace.
         if source is None or trial.measure.save_models or target.models():
             return False
@@ -345,24 +380,27 @@ class Driver:
             _copy_run(source, target)
         if not target.ready.exists():  # another command has locked it
             return False
-        if self._has_raced_anew:
+        if self._stages.has_raced_anew:
             self.outcome.finished += 1
         else:
             self.outcome.skipped.append(trial)
         return True
 
-    def _store_omission(self, omitted: Omitted) -> None:
-        """Store why a row does not train, unless it has finished or is locked."""
-        folder = self._places.of(omitted.trial)
-        if folder.omission == omitted.reason:
-            return
-        with lock.lock_folder(folder.path) as is_locked:
-            if is_locked and not folder.ready.exists():
-                trials.clear(folder, checkpoints=True)
-                Job(self._study.name, omitted.trial, self._place.machine).write(
-                    folder.job
-                )
-                folder.omit(omitted.reason)
+    def _execute(self, due: Sequence[Trial]) -> None:
+        for trial in due:
+            if trial.cell.role:  # it may have lost to a form that this study lacks
+                self._folders.of(trial).omitted.unlink(missing_ok=True)
+        study = structs.replace(self._study, trials=tuple(due))
+        if self._place.reruns_disturbed:
+            disturbed_trials.set_aside(study, self._place.results)
+        earlier = self.outcome
+        later = self._place.execute(study, self._place.results, False)
+        self.outcome = replace(
+            later,
+            finished=earlier.finished + later.finished,
+            skipped=earlier.skipped + later.skipped,
+            confirmations=earlier.confirmations + later.confirmations,
+        )
 
 
 def without_models(trial: Trial) -> Trial:
@@ -415,11 +453,12 @@ def _copy_run(source: TrialFolder, target: TrialFolder) -> None:
         return
     try:
         with lock.lock_folder(target.path) as is_locked:
-            paths = [
-                x for x in source.path.iterdir() if x.is_file() and x != source.lease
-            ]
-            for path in sorted(paths, key=source.ready.__eq__) if is_locked else ():
-                shutil.copy2(path, target.path)
+            if not is_locked:
+                return
+            for path in source.path.iterdir():
+                if path.is_file() and path not in (source.lease, source.ready):
+                    shutil.copy2(path, target.path)
+            shutil.copy2(source.ready, target.path)
     except OSError as error:
         raise results_folder.unwritable_error(target.path, error) from None
 

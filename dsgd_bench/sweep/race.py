@@ -181,13 +181,6 @@ class Race:
             if count >= max(min_seeds, MIN_SEEDS) and (is_precise or self._is_spent()):
                 return
 
-    def _count_comparisons(self, rivals: Side) -> int:
-        """Return the number for which the result will widen its interval."""
-        ran = [arm.form for arm, attempts in self.attempts.items() if attempts]
-        trials = [form.trial for form in ran if form in rivals.forms]
-        rows = {trial.cell.row or trial.algorithm.kind for trial in trials}
-        return math.ceil(len(rows) / FREE_RIVALS)
-
     def add_round(self, sides: Sequence[Side], count: int) -> Stage[None]:
         """Give each side's leader `count` seeds, and let it defend its place."""
         self._spread = self._measure_spread()
@@ -196,50 +189,149 @@ class Race:
         self._proven_accumulation = min(side.proven_accumulation for side in sides)
 
     def _settle(self, side: Side, count: int) -> Stage[None]:
+        """Take the most urgent action until a side's leader has no open challenge."""
         # Small differences between misses could otherwise lead in a circle.
-        earlier: set[Arm] = set()
-        while leader := side.leader:
-            attempts = self.attempts[leader]
-            if len(attempts) < count:
-                yield from self.attempt(
-                    side, leader, len(attempts), self._budget(leader)
-                )
+        deposed: set[Arm] = set()
+        while side.leader is not None:
+            leader = side.leader
+            if len(self.attempts[leader]) < count:
+                yield from self._add_leader_seed(side, leader)
                 continue
+
             neighbors = [] if side.is_fixed else self._list_neighbors(side, leader)
-            complete = [x for x in neighbors if len(self.attempts[x]) >= count]
-            lags = {
-                x: self.measure_lag(x, leader) for x in complete if x not in earlier
-            }
-            if lags and min(lags.values()) < 0:
-                earlier.add(leader)
-                side.leader = min(lags, key=lags.__getitem__)
-            elif arm := next((x for x in neighbors if self._is_open(x, leader)), None):
-                number = len(self.attempts[arm])
-                rival = attempts[number]
-                limit = rival.limit if rival.is_miss else self._margin * rival.seconds
-                yield from self.attempt(side, arm, number, limit)
-            elif misses := [n for n, each in enumerate(attempts) if each.can_extend]:
-                limit = 2 * attempts[misses[0]].limit
-                yield from self.attempt(side, leader, misses[0], limit)
-                earlier.clear()
-            else:
+            complete = [arm for arm in neighbors if len(self.attempts[arm]) >= count]
+            successor = self._find_successor(leader, complete, deposed)
+            if successor is not None:
+                deposed.add(leader)
+                side.leader = successor
+                continue
+
+            challenger = self._find_challenger(leader, neighbors)
+            if challenger is not None:
+                yield from self._add_challenger_seed(side, challenger, leader)
+                continue
+
+            if not any(attempt.can_extend for attempt in self.attempts[leader]):
                 return
+            yield from self._extend_first_miss(side, leader)
+            deposed.clear()
+
+    def _add_leader_seed(self, side: Side, leader: Arm) -> Stage[None]:
+        """Run the leader's next seed, for somewhat longer than its expected time."""
+        attempts = self.attempts[leader]
+        if attempts:
+            limit = self._margin * self.find_mean_seconds(leader)
+        else:
+            limit = FIRST_BUDGET * leader.form.seconds
+        yield from self.attempt(side, leader, len(attempts), limit)
+
+    def _find_successor(
+        self, leader: Arm, complete: Sequence[Arm], deposed: set[Arm]
+    ) -> Arm | None:
+        """Return the fastest arm that has run all seeds, if it beats the leader."""
+        successor, least_lag = None, 0.0
+        for arm in complete:
+            if arm in deposed:
+                continue
+            lag = self.measure_lag(arm, leader)
+            if lag < least_lag:
+                successor, least_lag = arm, lag
+        return successor
+
+    def _find_challenger(self, leader: Arm, neighbors: Sequence[Arm]) -> Arm | None:
+        """Return the first neighbor that deserves another of the leader's seeds."""
+        for arm in neighbors:
+            if self._is_open(arm, leader):
+                return arm
+        return None
+
+    def _add_challenger_seed(self, side: Side, arm: Arm, leader: Arm) -> Stage[None]:
+        """Run a challenger's next seed, until it has clearly lost on that seed."""
+        number = len(self.attempts[arm])
+        to_beat = self.attempts[leader][number]
+        limit = to_beat.limit if to_beat.is_miss else self._margin * to_beat.seconds
+        yield from self.attempt(side, arm, number, limit)
+
+    def _extend_first_miss(self, side: Side, leader: Arm) -> Stage[None]:
+        """Repeat the leader's first miss that may run longer, with twice the budget."""
+        for number, attempt in enumerate(self.attempts[leader]):
+            if attempt.can_extend:
+                yield from self.attempt(side, leader, number, 2 * attempt.limit)
+                return
+
+    def attempt(self, side: Side, arm: Arm, number: int, limit: float) -> Stage[None]:
+        """Run an arm on the seed with an index, for about `limit` seconds."""
+        trial = self.build_trial(arm, number, limit)
+        pace = self._paces.get(arm.form, arm.form.pace)
+        predicted = Run(samples=arm.form.samples, pace=pace)
+        (run,) = yield Batch(Purpose.RACE, [trial], predictions=[predicted])
+        if run.failure:
+            self._drop_crashed_row(side, arm, run.failure)
+        else:
+            self.record(arm, number, trial, run)
+
+    def build_trial(self, arm: Arm, number: int, limit: float) -> Trial:
+        """Return an arm's trial on a seed; only a budget from the pilot is replaced."""
+        form, trial = arm.form, arm.form.trial
+        optimizer, budget, origins = trial.optimizer, trial.budget, dict(trial.origins)
+        if form.has_open_rate:
+            optimizer, origins["rate"] = move_rate(trial, arm.level).optimizer, "race"
+        if origins.get("budget") == "pilot":
+            samples = min(limit / self._paces.get(form, form.pace), form.max_samples)
+            step = count_workers(trial) * trial.step_batch
+            budget = BudgetSpec(samples=step * math.ceil(samples / step))
+            origins["budget"] = "race"
+        return structs.replace(
+            trial,
+            seed=trial.seed + number,
+            repeat=number,
+            optimizer=optimizer,
+            budget=budget,
+            origins=origins,
+        )
+
+    def record(self, arm: Arm, number: int, trial: Trial, run: Run) -> None:
+        """Add a finished run, in place of an earlier one on the same seed."""
+        form, has_own_budget = arm.form, trial.origins.get("budget") == "race"
+        is_miss = not (0 < run.seconds < math.inf and run.samples > 0)
+        samples = run.trained_samples
+        if has_own_budget or is_miss:  # a diverged run may end early
+            samples = _count_allowed_samples(trial, run)
+        self.cost += samples
+        self.training = self.training or min(samples, run.samples)
+        if not is_miss:  # this pace includes a rival's final all-reduce
+            self._paces[form] = run.seconds / run.samples
+        pace = self._paces.setdefault(form, run.pace or form.pace)
+
+        can_extend = is_miss and has_own_budget and samples < form.max_samples
+        limit = samples * pace
+        seconds = MISS_FACTOR * limit if is_miss else run.seconds
+        attempt = Attempt(trial, run, seconds, limit, is_miss, can_extend)
+        self.attempts[arm][number : number + 1] = [attempt]
+
+    def _drop_crashed_row(self, side: Side, arm: Arm, failure: str) -> None:
+        """Take all forms of a failed arm's row out of the race, or end the race."""
+        row = arm.form.trial.cell.row or arm.form.family
+        forms = [x for x in side.forms if (x.trial.cell.row or x.family) == row]
+        has_finished = any(x.form in forms and self.attempts[x] for x in self.attempts)
+        if (arm.form.is_all_reduce and not arm.form.is_hook) or has_finished:
+            raise FailedRunError(failure)
+        self.crashed.append(arm.form.omit(failure, FAILURE_CAUSE))
+        side.forms = [form for form in side.forms if form not in forms]
+        if arm == side.leader:
+            side.leader = Side(side.forms).leader
 
     @property
     def _margin(self) -> float:
+        """The factor by which a budget exceeds the leader's time."""
         return max(MIN_BUDGET, math.exp(SPREADS * self._spread))
-
-    def _budget(self, leader: Arm) -> float:
-        """Return the seconds for a leader's next seed."""
-        if self.attempts[leader]:
-            return self._margin * self.find_mean_seconds(leader)
-        return FIRST_BUDGET * leader.form.seconds
 
     def find_mean_seconds(self, arm: Arm) -> float:
         """Return the geometric mean of an arm's times."""
         return statistics.geometric_mean(x.seconds for x in self.attempts[arm])
 
     def _list_neighbors(self, side: Side, leader: Arm) -> list[Arm]:
+        """Return a leader's challengers, in the order in which they run."""
         form, level = leader
         arms = []
         if form.has_open_rate:
@@ -248,16 +340,7 @@ class Race:
         if form.is_hook:
             arms.append(self._find_uncompressed(side, leader))
         others = self._list_other_algorithms(side, leader)
-        family = [other for other in side.forms if other.family == form.family]
-        family.sort(key=lambda other: other.accumulation)
-        index = family.index(form)
-        for other in family[max(0, index - 1) : index] + family[index + 1 : index + 2]:
-            # A larger batch needs no fewer samples, and a smaller one no fewer steps.
-            least = other.pace * min(1, other.accumulation / form.accumulation)
-            # An error of the probes must not make all-reduce a straw man.
-            protects = form.is_all_reduce and other.accumulation > form.accumulation
-            if protects or least * math.exp(MIN_GAIN) < form.pace:
-                others.append(other)
+        others += _list_next_accumulations(side, form)
         # A rate that is too high or too low for the leader is likely so for the others.
         return arms + [Arm(x, level if x.has_open_rate else 0) for x in others]
 
@@ -351,69 +434,34 @@ class Race:
             due += FIRST_BUDGET * self.find_mean_seconds(arm) / self._paces[arm.form]
         return self.cost + due > MAX_TRAININGS * self.training
 
-    def attempt(self, side: Side, arm: Arm, number: int, limit: float) -> Stage[None]:
-        """Run an arm on the seed with an index, for about `limit` seconds."""
-        trial = self.build_trial(arm, number, limit)
-        pace = self._paces.get(arm.form, arm.form.pace)
-        predicted = Run(samples=arm.form.samples, pace=pace)
-        (run,) = yield Batch(Purpose.RACE, [trial], predictions=[predicted])
-        if not run.failure:
-            self.record(arm, number, trial, run)
-            return
-        row = arm.form.trial.cell.row or arm.form.family
-        forms = [x for x in side.forms if (x.trial.cell.row or x.family) == row]
-        has_finished = any(x.form in forms and self.attempts[x] for x in self.attempts)
-        if (arm.form.is_all_reduce and not arm.form.is_hook) or has_finished:
-            raise FailedRunError(run.failure)
-        self.crashed.append(arm.form.omit(run.failure, FAILURE_CAUSE))
-        side.forms = [form for form in side.forms if form not in forms]
-        if arm == side.leader:
-            side.leader = Side(side.forms).leader
-
-    def build_trial(self, arm: Arm, number: int, limit: float) -> Trial:
-        """Return an arm's trial on a seed; only a budget from the pilot is replaced."""
-        form, trial = arm.form, arm.form.trial
-        optimizer, budget, origins = trial.optimizer, trial.budget, dict(trial.origins)
-        if form.has_open_rate:
-            optimizer, origins["rate"] = move_rate(trial, arm.level).optimizer, "race"
-        if origins.get("budget") == "pilot":
-            samples = min(limit / self._paces.get(form, form.pace), form.max_samples)
-            step = count_workers(trial) * trial.step_batch
-            budget = BudgetSpec(samples=step * math.ceil(samples / step))
-            origins["budget"] = "race"
-        return structs.replace(
-            trial,
-            seed=trial.seed + number,
-            repeat=number,
-            optimizer=optimizer,
-            budget=budget,
-            origins=origins,
-        )
-
-    def record(self, arm: Arm, number: int, trial: Trial, run: Run) -> None:
-        """Add a finished run, in place of an earlier one on the same seed."""
-        form, has_own_budget = arm.form, trial.origins.get("budget") == "race"
-        is_miss = not (0 < run.seconds < math.inf and run.samples > 0)
-        samples = run.trained_samples
-        if has_own_budget or is_miss:  # a diverged run may end early
-            samples = _count_allowed_samples(trial, run)
-        self.cost += samples
-        self.training = self.training or min(samples, run.samples)
-        if not is_miss:  # this pace includes a rival's final all-reduce
-            self._paces[form] = run.seconds / run.samples
-        pace = self._paces.setdefault(form, run.pace or form.pace)
-
-        can_extend = is_miss and has_own_budget and samples < form.max_samples
-        limit = samples * pace
-        seconds = MISS_FACTOR * limit if is_miss else run.seconds
-        attempt = Attempt(trial, run, seconds, limit, is_miss, can_extend)
-        self.attempts[arm][number : number + 1] = [attempt]
+    def _count_comparisons(self, rivals: Side) -> int:
+        """Return the number for which the result will widen its interval."""
+        ran = [arm.form for arm, attempts in self.attempts.items() if attempts]
+        trials = [form.trial for form in ran if form in rivals.forms]
+        rows = {trial.cell.row or trial.algorithm.kind for trial in trials}
+        return math.ceil(len(rows) / FREE_RIVALS)
 
 
 def move_rate(trial: Trial, level: int) -> Trial:
     """Return a trial with its rate times `RATE_RATIO` to a power."""
     lr = float(f"{trial.optimizer.lr * RATE_RATIO**level:.3g}")
     return structs.replace(trial, optimizer=structs.replace(trial.optimizer, lr=lr))
+
+
+def _list_next_accumulations(side: Side, form: Form) -> list[Form]:
+    """Return the forms with the next smaller and larger batch that could be faster."""
+    family = [other for other in side.forms if other.family == form.family]
+    family.sort(key=lambda other: other.accumulation)
+    index = family.index(form)
+    forms = []
+    for other in family[max(0, index - 1) : index] + family[index + 1 : index + 2]:
+        # A larger batch needs no fewer samples, and a smaller one no fewer steps.
+        least = other.pace * min(1, other.accumulation / form.accumulation)
+        # An error of the probes must not make all-reduce a straw man.
+        protects = form.is_all_reduce and other.accumulation > form.accumulation
+        if protects or least * math.exp(MIN_GAIN) < form.pace:
+            forms.append(other)
+    return forms
 
 
 def _count_allowed_samples(trial: Trial, run: Run) -> float:
