@@ -69,9 +69,11 @@ _clipping_observers: list[Callable[[Clipping], None]] = []
 def observing_clipping(observe: Callable[[Clipping], None]) -> Iterator[None]:
     """Call `observe` before PyTorch clips, however its functions were imported.
 
-    This wraps a helper of PyTorch's until the last such context ends. The gradients
-    alone cannot show a clipping: ``clip_grad_norm_`` multiplies them by one number, as
-    does a script that divides them by its own count of samples.
+    This wraps a helper of PyTorch's until the last such context ends, because PyTorch
+    has no hook for clipping. The gradients alone cannot show one: ``clip_grad_norm_``
+    multiplies them by one number, as does a script that divides them by its own count
+    of samples. A ``TorchFunctionMode`` would intercept every operation of the model,
+    and ``sys.monitoring`` needs Python 3.12.
     """
     _clipping_observers.append(observe)
     clip_grad._group_tensors_by_device_and_dtype = _observe_and_group
