@@ -5,57 +5,28 @@ without a straggler, which makes machines of different speeds comparable. The pa
 times could not be checked against its text.
 """
 
-from dataclasses import dataclass
 
-from dsgd_bench.algorithms.facts import Facts
 from dsgd_bench.analysis.aggregation import RunGroup, seconds_per_epoch
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
 
 
-@dataclass(frozen=True)
-class PaperPoint:
-    """One entry of the paper's straggler table.
-
-    Attributes
-    ----------
-    factor : float
-        Slowdown factor of the single straggler; 1 without slowdown.
-    seconds : float
-        Time per epoch on the paper's machine.
-    ratio : float
-        `seconds` divided by the algorithm's time per epoch without slowdown.
-    """
-
-    algorithm: str
-    factor: float
-    seconds: float
-    ratio: float
 
 
 PAPER_RANKS, PAPER_STRAGGLERS = 16, 1
 
 
-def published_points(facts: Facts | None) -> list[PaperPoint]:
-    """Return the published values listed in an algorithm's facts; empty if none."""
-    if facts is None or facts.paper_times is None:
-        return []
-    table = facts.paper_times
-    return [
-        PaperPoint(table.name, factor, seconds, seconds / table.seconds[1.0])
-        for factor, seconds in table.seconds.items()
-    ]
 
 
 def paper_slowdown(group: RunGroup) -> float | None:
     """Return the paper's ratio if the group matches its setup; otherwise None."""
-    run = group.first
-    if run.trial.workers != PAPER_RANKS or run.trial.slow_ranks > PAPER_STRAGGLERS:
+    trial = group.first.trial
+    if trial.workers != PAPER_RANKS or trial.slow_ranks > PAPER_STRAGGLERS:
         return None
-    ratios = {point.factor: point.ratio for point in published_points(run.trial.facts)}
-    return (
-        ratios.get(run.trial.slow_factor) if run.trial.slow_factor is not None else None
-    )
+    table = trial.facts.paper_times if trial.facts else None
+    if table is None or trial.slow_factor not in table.seconds:
+        return None
+    return table.seconds[trial.slow_factor] / table.seconds[1.0]
 
 
 def predicted_slowdown(

@@ -48,7 +48,7 @@ def test_settings_equal_to_six_digits_are_distinct(tmp_path, capsys):
     commands_plan.print_plan(Study("toy", tmp_path / "toy.toml", tuple(trials)))
     plan = capsys.readouterr().out
     svg = " ".join(path.name for path in result.files)
-    assert "loss.png" in svg
+    assert "convergence.png" in svg
     for place, lr in enumerate(CLOSE_VALUES):
         assert f"adpsgd, lr {lr} " in shown
         assert f"adpsgd, lr {lr} " in plan

@@ -198,9 +198,9 @@ def test_no_file_of_a_key_figure_keeps_earlier_results(monkeypatch):
 
     monkeypatch.setattr("dsgd_bench.report.figures.drawing.draw", write_points)
     figures = FOLDER / "figures"
-    simulate({"study.ranks": [2, 3]})
+    simulate({"slowdown.factor": [1, 2]})
     registry.draw(read_report(FOLDER).studies, figures, formats=["pdf", "svg"])
-    assert list(figures.glob("*node-speedup.pdf"))
+    assert list(figures.glob("*straggler.pdf"))
     before = {path.read_text() for path in figures.glob("*convergence.*")}
 
     simulate({"compute.seconds": 0.01})
@@ -208,4 +208,4 @@ def test_no_file_of_a_key_figure_keeps_earlier_results(monkeypatch):
     after = [path.read_text() for path in figures.glob("*convergence.*")]
     assert after == [after[0]] * 4
     assert after[0] not in before
-    assert not list(figures.glob("*node-speedup.*"))
+    assert not list(figures.glob("*straggler.*"))

@@ -40,7 +40,7 @@ def test_writes_every_report_file(written):
         "report.html",
         *(
             f"figures/smoke-{kind}.{ending}"
-            for kind in (*key_figures, "loss", "slowdown", "time")
+            for kind in (*key_figures, "time")
             for ending in ("png", "csv")
         ),
     }

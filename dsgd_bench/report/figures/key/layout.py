@@ -57,8 +57,7 @@ class Part(NamedTuple):
     @property
     def column_height(self) -> float:
         """Its height in inches, in one column."""
-        rows = len(self.panels) if self.figure.is_stacked else 1
-        return max(ROW_INCHES, 0.35 + 1.15 * rows)
+        return max(ROW_INCHES, 0.35 + 1.15 * len(self.panels))
 
 
 @mpl.rc_context(PRINT_PARAMS)
@@ -70,7 +69,7 @@ def draw_column(parts: Sequence[Part], cells: Cells) -> Figure:
     places = figure.add_gridspec(len(parts), height_ratios=heights)
     for row, part in enumerate(parts):
         place = figure.add_subfigure(places[row])
-        _draw_part(place, part, cells, is_stacked=part.figure.is_stacked)
+        _draw_part(place, part, cells, is_stacked=True)
     _add_legend(figure, cells)
     return figure
 

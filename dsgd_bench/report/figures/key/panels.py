@@ -64,8 +64,6 @@ class KeyFigure(NamedTuple):
         Returns the caption for the panels and all cells.
     records : callable
         Returns the points of all cells, including those that no panel shows.
-    is_stacked : bool
-        Whether, in one column of a paper, its panels stand above each other.
     shares_x : bool
         Whether its panels have one horizontal axis.
     """
@@ -76,7 +74,6 @@ class KeyFigure(NamedTuple):
     plot: Callable[[Sequence[Axes], Panels, Cells], None]
     describe: Callable[[Panels, Cells], str]
     records: Callable[[Cells], Iterable[Record]]
-    is_stacked: bool = True
     shares_x: bool = True
 
 

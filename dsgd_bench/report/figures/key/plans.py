@@ -11,7 +11,6 @@ from dsgd_bench.report.figures.key import (
     epoch_time,
     link_rate,
     rank_timeline,
-    speedup,
     staleness,
     time_split,
 )
@@ -21,14 +20,13 @@ from dsgd_bench.report.study import StudyReport
 
 FIGURES = (
     convergence.FIGURE,
-    speedup.FIGURE,
     epoch_time.FIGURE,
     staleness.FIGURE,
     link_rate.FIGURE,
 )
 
 WITHOUT_TARGET = (epoch_time.FIGURE, staleness.FIGURE)
-"""The figures that a study without a target draws on request."""
+"""The figures of a study without a target, which draws its staleness on request."""
 
 OVERVIEW = "overview"
 
@@ -57,7 +55,7 @@ def plan_key_figures(study: StudyReport, folder: Path) -> Iterator[FigurePlan]:
             partial(draw_column, [part], cells),
             partial(part.figure.records, cells),
             f"{study.name}: {part.figure.describe(part.panels, cells)}",
-            is_on_request=not aimed,
+            is_on_request=not aimed and part.figure is staleness.FIGURE,
             is_on_page=not aimed,
             dpi=PRINT_DPI,
         )
@@ -103,7 +101,7 @@ def _plan_overview(
     stem = file_stem(study.name)
     shown, sentences = [], []
     index: list[Record] = []
-    for letter, (figure, all_panels, _) in zip("abcde", parts, strict=False):
+    for letter, (figure, all_panels, _) in zip("abcd", parts, strict=False):
         panels = all_panels
         if figure is staleness.FIGURE:
             panels = [max(all_panels, key=staleness.largest_staleness)]

@@ -82,7 +82,7 @@ def test_dollar_signs_in_labels_are_not_mathtext(tmp_path):
     assert any(path.suffix == ".png" for path in result.files)
 
 
-FIGURE_COUNT = 9
+FIGURE_COUNT = 7
 
 MATPLOTLIB_SETTINGS = {
     "LaTeX": b"text.usetex: True\n",
@@ -135,11 +135,11 @@ def test_failed_figure_is_reported_and_the_rest_is_written(
     def fails(_):
         raise ValueError("no ink\n\x1b[31m left")
 
-    loss, *others = registry.CASE_FIGURES
-    monkeypatch.setattr(registry, "CASE_FIGURES", (replace(loss, draw=fails), *others))
+    kinds = [replace(x, draw=fails) if x.name == "time" else x for x in registry.CASE_FIGURES]
+    monkeypatch.setattr(registry, "CASE_FIGURES", kinds)
     result = read_report(toy_study).write(tmp_path / "o")
     (remark,) = result.remarks
-    assert remark.startswith("toy-loss.png was not drawn: ValueError: no ink")
+    assert remark.startswith("toy-time.png was not drawn: ValueError: no ink")
     assert result.complete
     assert (
         len([path for path in result.files if path.suffix == ".png"])

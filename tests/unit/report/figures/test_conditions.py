@@ -6,7 +6,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.analysis.metrics.scaling import scaling_curves
-from dsgd_bench.report.figures import servers, straggler
+from dsgd_bench.report.figures import servers
 from dsgd_bench.report.tables.servers import to_csv
 
 pytestmark = pytest.mark.slow
@@ -41,10 +41,3 @@ def test_a_scaling_curve_has_one_slowdown(tmp_path):
     assert [len({x.trial.slowdown for x in curve.runs}) for curve in curves] == [1] * 4
 
 
-def test_each_set_of_stragglers_has_its_own_figure(tmp_path):
-    changes = SLOWDOWNS | {"study.ranks": 4, "slowdown.ranks": [[0], [0, 1]]}
-    plans = straggler.FIGURE.plan(simulate(changes, tmp_path).configs, tmp_path, "a")
-    assert [plan.path.stem for plan in plans] == [
-        "a-slow_on_rank_0-slowdown",
-        "a-slow_on_ranks_0-1-slowdown",
-    ]

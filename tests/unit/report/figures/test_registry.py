@@ -33,7 +33,7 @@ def test_every_figure_has_a_csv_with_named_columns(studies):
     planned = [*registry.plan_figures(studies, registry.Path())]
     assert {plan.kind for plan in planned} == {
         *("why", "ranks", "overview", "convergence", "straggler", "staleness"),
-        *("loss", "slowdown", "time", "blocked"),
+        *("loss", "time", "blocked"),
     }
     for plan in planned:
         records = [*plan.records()]
