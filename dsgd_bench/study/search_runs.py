@@ -1,4 +1,4 @@
-"""The seeds of searches and pilots, and the runs of ``tune`` on MPI."""
+"""The seeds and the device of searches and pilots."""
 
 import shutil
 from collections.abc import Iterator
@@ -29,30 +29,3 @@ def move_to_cpu(trial: Trial) -> Trial:
     return structs.replace(trial, compute=compute)
 
 
-@contextmanager
-def launch(trial: Trial, machine: Machine, results: Path) -> Iterator[Trace]:
-    """Run a trial on MPI and yield its trace, which is deleted after the block.
-
-    Raises
-    ------
-    LaunchError
-        If the run fails or is stopped.
-    """
-    study = Study("run", results, (trial,))
-    outcome = runner.run_study(study, machine, results, SilentDisplay())
-    if outcome.failed:
-        reason = outcome.failed[0][1]
-        raise LaunchError(f"a run of the search did not finish: {reason}")
-    if outcome.locked:
-        raise StoppedError(
-            f"another process is running the same search in {results}: repeat "
-            "the command when it has ended"
-        )
-    if not outcome.finished and not outcome.skipped:
-        raise StoppedError(
-            f"the search was stopped because {stopping.describe_cause()}, and its "
-            f"finished runs are kept: {stopping.describe_remedy()}"
-        )
-    folder = TrialFolder(outcome.folder / trial_id(trial))
-    yield open_trace(folder.trace)
-    shutil.rmtree(folder.path)

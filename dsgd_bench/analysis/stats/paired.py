@@ -10,7 +10,7 @@ from math import exp, inf, log, sqrt
 from statistics import fmean, stdev
 from typing import NamedTuple
 
-from dsgd_bench.analysis.stats.calibration import t_quantile
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
 from dsgd_bench.analysis.stats.speedup_interval import (
     NO_ALLOWANCE,

@@ -9,9 +9,11 @@ import math
 import statistics
 from collections.abc import Sequence
 from enum import Enum
+from functools import cache
 from typing import NamedTuple
 
-from dsgd_bench.analysis.stats.calibration import t_quantile
+import numpy as np
+
 from dsgd_bench.analysis.stats.medians import CONFIDENCE
 
 TUNING_ALLOWANCE = 1.1
@@ -99,3 +101,14 @@ def compute_factor(
     quantile = t_quantile(count - 1, 1 - (1 - CONFIDENCE) / comparisons)
     half_width = math.hypot(quantile * error, math.log(allowance))
     return math.exp(half_width) if half_width < math.log(MAX_FACTOR) else math.inf
+
+
+@cache
+def t_quantile(degrees: int, confidence: float = CONFIDENCE) -> float:
+    """Return t such that Student's distribution has `confidence` between -t and t."""
+    # With t = sqrt(degrees) tan(a), the density of a is cos(a)^(degrees - 1), scaled.
+    angles = np.linspace(0.0, math.pi / 2, 20_001)
+    density = np.cos((angles[1:] + angles[:-1]) / 2) ** (degrees - 1)
+    mass = np.concatenate([[0.0], np.cumsum(density)])
+    angle = float(np.interp(confidence * mass[-1], mass, angles))
+    return math.sqrt(degrees) * math.tan(angle)

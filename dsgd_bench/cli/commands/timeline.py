@@ -45,7 +45,7 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Write the steps of a run as trace events: slices, flow arrows and counters."""
     check_output_file("--out", arguments.out, create_parent=True)
-    from dsgd_bench.report.export.timeline import timeline_json
+    from dsgd_bench.tools.timeline import timeline_json
     from dsgd_bench.trace.user_loop import open_any_trace
 
     trace = open_any_trace(arguments.trace)

@@ -5,11 +5,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import product
 from statistics import median_high
 
+from dsgd_bench.analysis.metrics.run_record import start_time
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.diagnosis.rings import measure_links
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.regressions import config_key, start_time
+from dsgd_bench.tools.history.regressions import config_key
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.host.public_variables import publish_variable
 from dsgd_bench.io.redaction import WITHHELD

@@ -3,10 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from dsgd_bench.tools.history.regressions import NOT_COMPARABLE, spans_repair
 from dsgd_bench.analysis import corrections, labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
-from dsgd_bench.analysis.regressions import TimeChange
+from dsgd_bench.tools.history.regressions import TimeChange
 from dsgd_bench.report.tables.numbers import format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 
@@ -72,8 +73,8 @@ def _name_algorithm(row: ChangeRow) -> str:
 def format_verdict(row: ChangeRow) -> str:
     """Return the verdict cell: "faster", "slower", or why neither can be claimed."""
     ratio = row.change.ratio
-    if corrections.spans_repair(row.change):
-        return corrections.NOT_COMPARABLE
+    if spans_repair(row.change):
+        return NOT_COMPARABLE
     if ratio is None:
         return "no common repeat"
     if ratio.low == ratio.high == 1.0:

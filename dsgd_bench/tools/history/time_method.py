@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.regressions import TimeChange, compare_groups, config_key
+from dsgd_bench.tools.history.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection

@@ -21,7 +21,7 @@ from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.trace import merging
 from dsgd_bench.trial import schedule
 from dsgd_bench.trial.budget import budget_epochs
-from dsgd_bench.trial.scoring.final_evaluation import INTERVALS, FinalEvaluation
+from dsgd_bench.tools.sample_factors.final_evaluation import INTERVALS, FinalEvaluation
 
 VARIABLES = (
     "validation_loss_of_mean",

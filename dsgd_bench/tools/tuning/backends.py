@@ -1,6 +1,9 @@
 """Execution of search runs: short trials that yield one `RunResult` and no trace."""
 
 import math
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
 import statistics
 import time
 from collections.abc import Mapping
@@ -13,6 +16,14 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.errors import LaunchError, StoppedError
+from dsgd_bench.io.trial_folder import TrialFolder
+from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import runner
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.ranks import stopping
+from dsgd_bench.trace import open_trace
 from dsgd_bench import problems
 from dsgd_bench.analysis.mechanism import phase_after
 from dsgd_bench.spec.machine import Machine
@@ -89,9 +100,33 @@ class MpiBackend:
             variables = {name: trace[name] for name in VARIABLES}
             return _result(trial, variables, trace.time_to_target, trace.epoch_samples)
 
-    def launch(self, trial: Trial) -> AbstractContextManager[Trace]:
-        """Run a trial; see `search_runs.launch`."""
-        return search_runs.launch(trial, self.machine, self.folder)
+    @contextmanager
+    def launch(self, trial: Trial) -> Iterator[Trace]:
+        """Run a trial on MPI and yield its trace, which is deleted after the block.
+
+        Raises
+        ------
+        LaunchError
+            If the run fails or is stopped.
+        """
+        study = Study("run", self.folder, (trial,))
+        outcome = runner.run_study(study, self.machine, self.folder, SilentDisplay())
+        if outcome.failed:
+            reason = outcome.failed[0][1]
+            raise LaunchError(f"a run of the search did not finish: {reason}")
+        if outcome.locked:
+            raise StoppedError(
+                f"another process is running the same search in {self.folder}: "
+                "repeat the command when it has ended"
+            )
+        if not outcome.finished and not outcome.skipped:
+            raise StoppedError(
+                f"the search was stopped because {stopping.describe_cause()}, and its "
+                f"finished runs are kept: {stopping.describe_remedy()}"
+            )
+        folder = TrialFolder(outcome.folder / trial_id(trial))
+        yield open_trace(folder.trace)
+        shutil.rmtree(folder.path)
 
 
 def _result(
@@ -136,3 +171,5 @@ def gradient_seconds(trial: Trial) -> float:
 def emulated(trial: Trial, seconds: float) -> Trial:
     """Return a trial with a constant gradient time in place of the measured one."""
     return structs.replace(trial, compute=ComputeSpec("emulated", seconds))
+
+

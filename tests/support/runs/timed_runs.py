@@ -10,7 +10,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TargetMetrics,
 )
-from dsgd_bench.analysis.regressions import compare_groups, group_by_config
+from dsgd_bench.tools.history.regressions import compare_groups, group_by_config
 from tests.support.runs import synthetic
 
 STUDIES = 500

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd_bench.tools.history.regressions import NOT_COMPARABLE
 from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.metrics.slow_all_reduces import SLOW_ALL_REDUCES, SLOW_RATIO
 from dsgd_bench.spec.source import PluginSource
@@ -122,7 +123,7 @@ def test_only_corrected_runs_are_not_compared(kind, settings, depends_on_rule, e
 
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
     assert bool(comparison.regressions) != is_corrected
-    assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_corrected
+    assert (NOT_COMPARABLE in comparison.terminal()) == is_corrected
 
     (history,) = trends.select_histories(RunSet("archive", before + after))
     assert history.entries[-1].is_significant != is_corrected
@@ -235,7 +236,7 @@ def test_restored_overlap_is_no_change_of_the_machine(
     before = tuple(replace(run, progress=progress) for run in earlier)
     after = measured(kind, settings, 2, revision.describe("mpi"))
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
-    assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_corrected
+    assert (NOT_COMPARABLE in comparison.terminal()) == is_corrected
     (history,) = trends.select_histories(RunSet("archive", before + after))
     assert history.entries[-1].is_significant != is_corrected
 
@@ -279,7 +280,7 @@ def test_a_handicapped_baseline_says_so(kind, settings, library, nodes, is_slow)
     assert [library.split()[0] in text for text in warnings] == [True] * is_slow
     assert not list(corrections.check_known_faults(after))
     comparison = RunComparison.of(RunSet("a", before), RunSet("b", after), 0.05)
-    assert (corrections.NOT_COMPARABLE in comparison.terminal()) == is_slow
+    assert (NOT_COMPARABLE in comparison.terminal()) == is_slow
     (history,) = trends.select_histories(RunSet("archive", before + after))
     assert bool(trends.list_warnings([history])) == is_slow
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from dsgd_bench.tools.recommender.prediction.border import describe_border
 from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.decision.winner_map import winner_map
 from dsgd_bench.report.tables import winners as winners_table
@@ -38,12 +39,12 @@ def test_speedup_is_the_ratio_of_times_per_epoch():
 
 def test_the_border_is_the_smallest_change():
     found = map_winners(grid_summaries("allreduce", "adpsgd"))
-    (border,) = winners_table.describe_border(found, (8, 1.0))
+    (border,) = describe_border(found, (8, 1.0))
     assert border.startswith("With 8 ranks and a slow")
     assert "first changes at a slowdown of 4" in border
     assert border.endswith("where adpsgd wins.")
     alone = map_winners(grid_summaries("allreduce", "adpsgd", factors=(4.0, 10.0)))
-    assert winners_table.describe_border(alone, (8, 4.0))[0].endswith("same winner.")
+    assert describe_border(alone, (8, 4.0))[0].endswith("same winner.")
 
 
 def test_no_speedup_if_the_initial_model_meets_the_target():

@@ -4,6 +4,8 @@ from math import exp, hypot, inf, log
 
 import pytest
 
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
+import math
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,
     compare_pairs,
@@ -74,3 +76,9 @@ def test_the_needed_pairs_would_exclude_1_with_the_same_spread(ratios, needed):
 def test_a_difference_has_students_interval():
     difference = estimate_difference([(3.0, 1.0), (5.0, 1.0)])
     assert (difference.value, difference.high) == pytest.approx((3, 15.706), rel=1e-4)
+
+
+def test_t_quantile_has_its_closed_forms():
+    assert t_quantile(1) == pytest.approx(math.tan(0.95 * math.pi / 2), rel=1e-4)
+    assert t_quantile(2) == pytest.approx(0.95 * (2 / (1 - 0.95**2)) ** 0.5, rel=1e-4)
+    assert t_quantile(5000) == pytest.approx(1.96, abs=2e-3)

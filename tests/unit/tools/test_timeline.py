@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd_bench.analysis.metrics.run_record import SPANS
-from dsgd_bench.report.export.timeline import timeline_json
+from dsgd_bench.tools.timeline import timeline_json
 from tests.support.runs import synthetic
 
 STEPS, MICRO = 10, 1e6

@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from dsgd_bench.analysis.corrections import separates
+from dsgd_bench.analysis.metrics.run_record import start_time
 from dsgd_bench.analysis.aggregation import (
     RunGroup,
     censored_time_to_target,
@@ -26,6 +28,12 @@ from dsgd_bench.host.provenance_lookup import find_value
 ConfigKey = tuple[str, str, str]
 """Key of comparable runs: the trial without repeat and seed, the fabric, and the link
 bandwidths."""
+
+NOT_COMPARABLE = "not comparable"
+NOT_COMPARABLE_NOTE = (
+    f'Runs are "{NOT_COMPARABLE}" if dsgd-bench was corrected between them, so that a'
+    " change says nothing about the machine: measure a new baseline."
+)
 
 _LINK_RATE = re.compile(r"\S+ \w*bit/s")
 
@@ -87,9 +95,6 @@ def config_key(run: RunMetrics) -> ConfigKey:
     return run.trial.config_id, run.fabric, ", ".join([*rates[:1], *sorted(rates[1:])])
 
 
-def start_time(run: RunMetrics) -> str:
-    """Return a run's start time, such as "2026-12-01T03:00:00Z"; empty if unknown."""
-    return str(find_value(run.provenance, "time_utc") or "")
 
 
 def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChange]:
@@ -120,3 +125,8 @@ def _control_missed(change: TimeChange) -> bool:
 
 def _has_time_to_target(before: RunGroup, after: RunGroup) -> bool:
     return any(map(seconds_to_target, (*before.runs, *after.runs)))
+
+
+def spans_repair(change: TimeChange | None) -> bool:
+    """Return whether a change has no ratio, because a repair `separates` its runs."""
+    return change is not None and separates(change.before, change.after)

@@ -12,21 +12,13 @@ from functools import cache
 import numpy as np
 from numpy.typing import ArrayLike
 
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
 
 POINTS_PER_SEGMENT = 256
 """Number of positions that are tested between two points of the curve."""
 
 
-@cache
-def t_quantile(degrees: int, confidence: float = CONFIDENCE) -> float:
-    """Return t such that Student's distribution has `confidence` between -t and t."""
-    # With t = sqrt(degrees) tan(a), the density of a is cos(a)^(degrees - 1), scaled.
-    angles = np.linspace(0.0, math.pi / 2, 20_001)
-    density = np.cos((angles[1:] + angles[:-1]) / 2) ** (degrees - 1)
-    mass = np.concatenate([[0.0], np.cumsum(density)])
-    angle = float(np.interp(confidence * mass[-1], mass, angles))
-    return math.sqrt(degrees) * math.tan(angle)
 
 
 def first_crossing(

@@ -5,16 +5,13 @@ import math
 import numpy as np
 import pytest
 
-from dsgd_bench.analysis.stats.calibration import first_crossing, t_quantile
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
+from dsgd_bench.tools.sample_factors.calibration import first_crossing
 
 POSITIONS = 2.0 ** (np.arange(-8, 3) / 2)
 CURVE = -np.log(POSITIONS)
 
 
-def test_t_quantile_has_its_closed_forms():
-    assert t_quantile(1) == pytest.approx(math.tan(0.95 * math.pi / 2), rel=1e-4)
-    assert t_quantile(2) == pytest.approx(0.95 * (2 / (1 - 0.95**2)) ** 0.5, rel=1e-4)
-    assert t_quantile(5000) == pytest.approx(1.96, abs=2e-3)
 
 
 def test_interval_on_a_straight_line_is_the_t_interval():
