@@ -7,6 +7,17 @@ from pathlib import Path
 from dsgd_bench.errors import TraceError
 
 
+def create(folder: Path) -> Path:
+    """Create and return a folder below the results, unless it exists."""
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise TraceError(
+            f"cannot create {folder} ({error.strerror}): choose another results folder"
+        ) from None
+    return folder
+
+
 def check_writable(folder: Path) -> None:
     """Check that a folder is writable, without leaving a file in it.
 

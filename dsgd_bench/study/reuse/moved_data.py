@@ -64,9 +64,6 @@ def recognize(study: Study, earlier: EarlierResults) -> Study:
     return _with_aliases_of_missing_paths(study, earlier) if earlier.is_query else study
 
 
-def may_read_data(trial: Trial) -> bool:
-    """Return whether a trial has a setting that may be a path; no file is touched."""
-    return bool(trial.inputs or any(_data_paths(trial)))
 
 
 def warn_of_restarts(study: Study, folder: Path) -> None:

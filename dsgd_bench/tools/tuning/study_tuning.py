@@ -10,6 +10,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from dsgd_bench.study import results_folder
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import defaults, networks, read_study, sweep, tuned
 from dsgd_bench.config.cells import candidates, resolve
@@ -227,14 +228,7 @@ def run_searches(
 
 def log_folder(results: Path, name: str) -> Path:
     """Create and return the folder of search logs for a study and its tuned form."""
-    folder = results / LOGS / (name.removesuffix(SUFFIX) or name)
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise TraceError(
-            f"cannot create {folder} ({error.strerror}): choose another results folder"
-        ) from None
-    return folder
+    return results_folder.create(results / LOGS / (name.removesuffix(SUFFIX) or name))
 
 
 def make_tuner(
