@@ -34,8 +34,8 @@ from dsgd_bench.tools.recommender.prediction.search import PlanSearch
 from dsgd_bench.tools.recommender.prediction.step_time import Timer
 from dsgd_bench.tools.sample_factors import workload
 from dsgd_bench.tools.sample_factors.evidence import Evidence
-from dsgd_bench.trace import merging
 from dsgd_bench.tools.sample_factors.final_evaluation import FinalEvaluation
+from dsgd_bench.trace import merging
 
 CACHE = ROOT / "build" / "end-to-end.json"
 FILE = "reference/end-to-end.csv"

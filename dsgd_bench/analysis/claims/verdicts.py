@@ -18,8 +18,8 @@ from dsgd_bench.analysis.claims.observations import (
     with_changes,
 )
 from dsgd_bench.analysis.expectations.findings import NOT_CHECKED
-from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 
 REPRODUCED, PARTLY, NOT_REPRODUCED = "reproduced", "partly", "not reproduced"
 

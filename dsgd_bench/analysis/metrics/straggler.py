@@ -5,17 +5,11 @@ without a straggler, which makes machines of different speeds comparable. The pa
 times could not be checked against its text.
 """
 
-
 from dsgd_bench.analysis.aggregation import RunGroup, seconds_per_epoch
 from dsgd_bench.analysis.metrics.run_record import per_epoch
 from dsgd_bench.analysis.stats.medians import Estimate
 
-
-
-
 PAPER_RANKS, PAPER_STRAGGLERS = 16, 1
-
-
 
 
 def paper_slowdown(group: RunGroup) -> float | None:

@@ -8,8 +8,7 @@ else with those of the command that ran them.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.metrics.run_record import start_time
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.analysis.standard.trial_kinds import has_hours
 from dsgd_bench.config import report_settings
 from dsgd_bench.config.report_settings import ReportSettings

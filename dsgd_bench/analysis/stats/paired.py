@@ -10,13 +10,13 @@ from math import exp, inf, log, sqrt
 from statistics import fmean, stdev
 from typing import NamedTuple
 
-from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
 from dsgd_bench.analysis.stats.speedup_interval import (
     NO_ALLOWANCE,
     Significance,
     compute_factor,
     estimate_speedup,
+    t_quantile,
 )
 from dsgd_bench.spec.cell import MISS_FACTOR
 

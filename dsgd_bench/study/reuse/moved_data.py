@@ -64,8 +64,6 @@ def recognize(study: Study, earlier: EarlierResults) -> Study:
     return _with_aliases_of_missing_paths(study, earlier) if earlier.is_query else study
 
 
-
-
 def warn_of_restarts(study: Study, folder: Path) -> None:
     """Name a checkpoint that the study would resume, were it not for other data."""
     settings = {s.setting for t in study.trials for s in _data_paths(t, existing=True)}

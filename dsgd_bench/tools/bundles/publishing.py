@@ -13,8 +13,7 @@ from typing import Any
 
 import msgspec
 
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.metrics.run_record import start_time
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.host.public_variables import (
     is_tuning_variable,
     publish_variable,

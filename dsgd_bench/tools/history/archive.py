@@ -23,8 +23,8 @@ from dsgd_bench.analysis.metrics.run_record import (
     RunMetrics,
     TargetMetrics,
     TimingMetrics,
+    start_time,
 )
-from dsgd_bench.analysis.metrics.run_record import start_time
 from dsgd_bench.config import identity
 from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.errors import ConfigError, TraceError

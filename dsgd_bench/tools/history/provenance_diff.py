@@ -5,12 +5,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import product
 from statistics import median_high
 
-from dsgd_bench.analysis.metrics.run_record import start_time
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.diagnosis.rings import measure_links
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.tools.history.regressions import config_key
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.host.provenance import UNSET
 from dsgd_bench.host.public_variables import publish_variable
 from dsgd_bench.io.redaction import WITHHELD
@@ -24,6 +22,7 @@ from dsgd_bench.report.tables.table import ReportColumn, ReportTable
 from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.tools.bundles.host_numbers import NUMBERED_HOST
 from dsgd_bench.tools.bundles.publishing import DEFAULT_POLICY
+from dsgd_bench.tools.history.regressions import config_key
 
 IGNORED_PATH_KEYS = ("libmpi_path", "software.libmpi")
 """Provenance keys that are ignored because they depend on the installation path."""

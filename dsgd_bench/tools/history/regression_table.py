@@ -3,13 +3,16 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dsgd_bench.tools.history.regressions import NOT_COMPARABLE, spans_repair
-from dsgd_bench.analysis import corrections, labels
+from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
-from dsgd_bench.tools.history.regressions import TimeChange
 from dsgd_bench.report.tables.numbers import format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
+from dsgd_bench.tools.history.regressions import (
+    NOT_COMPARABLE,
+    TimeChange,
+    spans_repair,
+)
 
 
 class ChangeRow(NamedTuple):

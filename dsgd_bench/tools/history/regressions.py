@@ -9,8 +9,6 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from dsgd_bench.analysis.corrections import separates
-from dsgd_bench.analysis.metrics.run_record import start_time
 from dsgd_bench.analysis.aggregation import (
     RunGroup,
     censored_time_to_target,
@@ -18,12 +16,16 @@ from dsgd_bench.analysis.aggregation import (
     pair_by_repeat,
     seconds_per_epoch,
 )
+from dsgd_bench.analysis.corrections import separates
 from dsgd_bench.analysis.legacy_runs import lacks_sustained_time
-from dsgd_bench.analysis.metrics.run_record import RunMetrics, seconds_to_target
+from dsgd_bench.analysis.metrics.run_record import (
+    RunMetrics,
+    seconds_to_target,
+    start_time,
+)
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import PairedComparison, compare_pairs
 from dsgd_bench.analysis.stats.speedup_interval import Significance
-from dsgd_bench.host.provenance_lookup import find_value
 
 ConfigKey = tuple[str, str, str]
 """Key of comparable runs: the trial without repeat and seed, the fabric, and the link
@@ -93,8 +95,6 @@ def config_key(run: RunMetrics) -> ConfigKey:
     """Return the configuration key of a run, without names of studies or hosts."""
     rates = _LINK_RATE.findall(str(run.trial.factors.get("links", "")))
     return run.trial.config_id, run.fabric, ", ".join([*rates[:1], *sorted(rates[1:])])
-
-
 
 
 def compare_groups(pairs: Sequence[tuple[RunGroup, RunGroup]]) -> list[TimeChange]:

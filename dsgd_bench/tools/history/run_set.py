@@ -6,8 +6,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.analysis.metrics.run_record import start_time
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.analysis.standard.critical_batch import (
     check_applicable,
     with_critical_batch,

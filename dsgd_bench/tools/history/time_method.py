@@ -5,13 +5,13 @@ from collections.abc import Iterator, Sequence
 from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.tools.history.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.tables import results
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import regression_table
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow
+from dsgd_bench.tools.history.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.tools.history.run_set import RunSet
 
 TO_TARGET_UNIT = "s to target"

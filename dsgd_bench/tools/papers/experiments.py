@@ -24,10 +24,10 @@ from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
 from dsgd_bench.study.loader import read_study
 from dsgd_bench.tools.papers import convergence_runs
+from dsgd_bench.tools.sample_factors.final_evaluation import INTERVALS
 from dsgd_bench.tools.sample_factors.workload import global_batch
 from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 from dsgd_bench.trace.reader import Trace
-from dsgd_bench.tools.sample_factors.final_evaluation import INTERVALS
 
 
 class PaperTrials(NamedTuple):

@@ -7,18 +7,15 @@ both alike cancels. The test assumes that these differences are roughly normal.
 """
 
 import math
-from functools import cache
 
 import numpy as np
 from numpy.typing import ArrayLike
 
-from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.analysis.stats.medians import CONFIDENCE, Estimate
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 
 POINTS_PER_SEGMENT = 256
 """Number of positions that are tested between two points of the curve."""
-
-
 
 
 def first_crossing(

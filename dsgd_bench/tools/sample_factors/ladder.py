@@ -15,11 +15,11 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 from msgspec import structs
 
-from dsgd_bench.analysis.stats.speedup_interval import t_quantile
-from dsgd_bench.tools.sample_factors.calibration import first_crossing
 from dsgd_bench.analysis.stats.medians import Estimate
+from dsgd_bench.analysis.stats.speedup_interval import t_quantile
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.trial import BudgetSpec
+from dsgd_bench.tools.sample_factors.calibration import first_crossing
 from dsgd_bench.tools.sample_factors.measurement import TunedResult
 from dsgd_bench.tools.sample_factors.workload import global_batch
 from dsgd_bench.tools.tuning.tasks import SearchTask

@@ -15,13 +15,13 @@ from dsgd_bench.spec.network import NetworkSpec
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import simulation
 from dsgd_bench.tools.sample_factors import regime
+from dsgd_bench.tools.sample_factors.final_evaluation import INTERVALS, FinalEvaluation
 from dsgd_bench.tools.sample_factors.regime import Regime
 from dsgd_bench.tools.sample_factors.workload import workers_of
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend
 from dsgd_bench.trace import merging
 from dsgd_bench.trial import schedule
 from dsgd_bench.trial.budget import budget_epochs
-from dsgd_bench.tools.sample_factors.final_evaluation import INTERVALS, FinalEvaluation
 
 VARIABLES = (
     "validation_loss_of_mean",

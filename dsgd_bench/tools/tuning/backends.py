@@ -2,12 +2,10 @@
 
 import math
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 import statistics
 import time
-from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -16,23 +14,20 @@ import numpy as np
 from msgspec import structs
 from numpy.typing import NDArray
 
+from dsgd_bench import problems
+from dsgd_bench.analysis.mechanism import phase_after
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import LaunchError, StoppedError
 from dsgd_bench.io.trial_folder import TrialFolder
-from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import runner
-from dsgd_bench.study.process_pool import SilentDisplay
-from dsgd_bench.study.ranks import stopping
-from dsgd_bench.trace import open_trace
-from dsgd_bench import problems
-from dsgd_bench.analysis.mechanism import phase_after
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.target_margins import average_margins
-from dsgd_bench.spec.trial import ComputeSpec, Trial
+from dsgd_bench.spec.trial import ComputeSpec, Study, Trial
 from dsgd_bench.spec.tuning import Backend
-from dsgd_bench.study import search_runs, simulation
+from dsgd_bench.study import runner, simulation
+from dsgd_bench.study.process_pool import SilentDisplay
+from dsgd_bench.study.ranks import stopping
 from dsgd_bench.tools.tuning.search import RunResult
-from dsgd_bench.trace import Trace, merging, time_to_target
+from dsgd_bench.trace import Trace, merging, open_trace, time_to_target
 from dsgd_bench.trace.variables import VALIDATION_VARIABLES
 
 VARIABLES = (
@@ -171,5 +166,3 @@ def gradient_seconds(trial: Trial) -> float:
 def emulated(trial: Trial, seconds: float) -> Trial:
     """Return a trial with a constant gradient time in place of the measured one."""
     return structs.replace(trial, compute=ComputeSpec("emulated", seconds))
-
-

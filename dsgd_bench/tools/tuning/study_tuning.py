@@ -10,20 +10,25 @@ from pathlib import Path
 
 from msgspec import structs
 
-from dsgd_bench.study import results_folder
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.config import defaults, networks, read_study, sweep, tuned
 from dsgd_bench.config.cells import candidates, resolve
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster
 from dsgd_bench.config.identity import trial_id
-from dsgd_bench.errors import ConfigError, TraceError
+from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.search_space import DIGITS
 from dsgd_bench.spec.trial import AlgorithmSpec, BudgetSpec, SlowdownSpec, Study, Trial
 from dsgd_bench.spec.tuning import MAX_CHECKED_SEEDS, TuneSpec
-from dsgd_bench.study import plan, process_pool, requested_gpus, search_runs
+from dsgd_bench.study import (
+    plan,
+    process_pool,
+    requested_gpus,
+    results_folder,
+    search_runs,
+)
 from dsgd_bench.study.progress import show_task_progress
 from dsgd_bench.tools.tuning import backends, search_plan, study_file
 from dsgd_bench.tools.tuning.backends import MpiBackend, SimulatorBackend

@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from dsgd_bench.tools.history.regressions import NOT_COMPARABLE
 from dsgd_bench.analysis import corrections
 from dsgd_bench.analysis.metrics.slow_all_reduces import SLOW_ALL_REDUCES, SLOW_RATIO
 from dsgd_bench.spec.source import PluginSource
 from dsgd_bench.tools.history import trends
 from dsgd_bench.tools.history.regression_report import RunComparison
+from dsgd_bench.tools.history.regressions import NOT_COMPARABLE
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.trace import revision
 from tests.support.paths import ROOT

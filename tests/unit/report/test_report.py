@@ -186,7 +186,7 @@ def test_page_is_self_contained_and_shows_all_warnings(written):
     text = (folder / "report.html").read_text()
     assert "http://" not in text.replace("http://www.w3.org", "")
     assert "src=" in text
-    assert text.count(' src="data:image/svg+xml;base64,') == 6
+    assert text.count(' src="data:image/svg+xml;base64,') == 4
     for warning in result.studies[0].warnings:
         assert warning.text.split("'")[0][:60] in text
     assert text.count("<dt>Next") == 1

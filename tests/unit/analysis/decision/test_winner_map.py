@@ -2,10 +2,9 @@
 
 import pytest
 
-from dsgd_bench.tools.recommender.prediction.border import describe_border
 from dsgd_bench.analysis.decision.ranking import decide_conditions
 from dsgd_bench.analysis.decision.winner_map import winner_map
-from dsgd_bench.report.tables import winners as winners_table
+from dsgd_bench.tools.recommender.prediction.border import describe_border
 from tests.support.runs import synthetic
 from tests.support.runs.winner_grid import grid_summaries
 

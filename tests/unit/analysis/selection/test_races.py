@@ -4,9 +4,9 @@ import pytest
 from msgspec import structs
 
 from dsgd_bench.analysis.aggregation import group_runs
-from dsgd_bench.tools.history.regressions import group_by_config
 from dsgd_bench.analysis.selection.folder import read_missing, select_in_folder
 from dsgd_bench.spec.trial import BudgetSpec
+from dsgd_bench.tools.history.regressions import group_by_config
 from dsgd_bench.trace import trials
 from tests.unit.analysis.selection.test_folder import (
     FOLDER,

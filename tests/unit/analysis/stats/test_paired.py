@@ -1,17 +1,16 @@
 """The interval of a ratio of paired times, and the way in which misses count."""
 
+import math
 from math import exp, hypot, inf, log
 
 import pytest
 
-from dsgd_bench.analysis.stats.speedup_interval import t_quantile
-import math
 from dsgd_bench.analysis.stats.paired import (
     CensoredTime,
     compare_pairs,
     estimate_difference,
 )
-from dsgd_bench.analysis.stats.speedup_interval import Significance
+from dsgd_bench.analysis.stats.speedup_interval import Significance, t_quantile
 
 
 def compare(*ratios, **options):

@@ -135,7 +135,9 @@ def test_failed_figure_is_reported_and_the_rest_is_written(
     def fails(_):
         raise ValueError("no ink\n\x1b[31m left")
 
-    kinds = [replace(x, draw=fails) if x.name == "time" else x for x in registry.CASE_FIGURES]
+    kinds = [
+        replace(x, draw=fails) if x.name == "time" else x for x in registry.CASE_FIGURES
+    ]
     monkeypatch.setattr(registry, "CASE_FIGURES", kinds)
     result = read_report(toy_study).write(tmp_path / "o")
     (remark,) = result.remarks

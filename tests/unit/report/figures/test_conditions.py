@@ -39,5 +39,3 @@ def test_a_scaling_curve_has_one_slowdown(tmp_path):
     study = simulate(SLOWDOWNS | {"study.budget.steps": [4, 64]}, tmp_path)
     curves = scaling_curves(study.rows)
     assert [len({x.trial.slowdown for x in curve.runs}) for curve in curves] == [1] * 4
-
-

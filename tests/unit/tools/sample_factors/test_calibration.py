@@ -12,8 +12,6 @@ POSITIONS = 2.0 ** (np.arange(-8, 3) / 2)
 CURVE = -np.log(POSITIONS)
 
 
-
-
 def test_interval_on_a_straight_line_is_the_t_interval():
     values = np.array([0.9, 1.0, 1.1])
     found = first_crossing(POSITIONS, [CURVE] * 3, values)
