@@ -18,9 +18,10 @@ def paper_slowdown(group: RunGroup) -> float | None:
     if trial.workers != PAPER_RANKS or trial.slow_ranks > PAPER_STRAGGLERS:
         return None
     table = trial.facts.paper_times if trial.facts else None
-    if table is None or trial.slow_factor not in table.seconds:
+    factor = trial.slow_factor
+    if table is None or factor is None or factor not in table.seconds:
         return None
-    return table.seconds[trial.slow_factor] / table.seconds[1.0]
+    return table.seconds[factor] / table.seconds[1.0]
 
 
 def predicted_slowdown(
