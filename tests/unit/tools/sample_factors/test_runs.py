@@ -28,7 +28,7 @@ def test_loss_is_that_of_the_full_simulation(tmp_path, kind):
     tables = {"algorithm": {"kind": kind}, "study": FOUR | {"repeats": 1}}
     full = study_tables(
         network={"preset": "ethernet-10"},
-        measure={"target": {"validation_loss": 0.0}},
+        measure={"target": {"validation_loss": 0.0}, "average_window": 0},
         **tables,
     )
     db.simulate(full, results=tmp_path, progress=False)
