@@ -51,8 +51,7 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--all-figures",
         action="store_true",
-        help="also plot every run's loss, and when each worker was blocked; adds about "
-        "two seconds per condition",
+        help="also plot every run's loss, and when each worker was blocked",
     )
     command.add_argument(
         "--estimate",
