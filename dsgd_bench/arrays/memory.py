@@ -4,7 +4,7 @@ This module and `cuda.py` are the only ones that import CuPy. With unified virtu
 addressing, a copy between any two of these buffers is a single call.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -37,12 +37,6 @@ IpcHandle = bytes
 """CUDA IPC handle with which another process opens a vector."""
 
 
-def chunks(x: NDArray[Any]) -> Sequence[slice]:
-    """Return slices of at most `CHUNK_BYTES` that cover `x`, the same on every rank."""
-    step = CHUNK_BYTES // x.itemsize
-    return [slice(start, min(start + step, x.size)) for start in range(0, x.size, step)]
-
-
 def empty_pinned_like(like: NDArray[Any]) -> NDArray[Any]:
     """Return a pinned (page-locked) host vector with the size and dtype of `like`."""
     return PINNED_POOL.empty(like.size, like.dtype)
@@ -58,21 +52,6 @@ def start_side_copy(
         event = cupy.cuda.Event(disable_timing=True)
         event.record()
     return event.synchronize  # type: ignore[no-any-return]
-
-
-def stream_to_host(values: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
-    """Copy `values` from the GPU to pinned `out`, and yield each chunk as it arrives.
-
-    All copies are queued at once, so later chunks transfer while the caller works.
-    """
-    stream = cupy.cuda.get_current_stream()
-    events = []
-    for part in chunks(values):
-        start_copy(values[part], out[part])
-        events.append((part, stream.record(cupy.cuda.Event(disable_timing=True))))
-    for part, event in events:
-        event.synchronize()
-        yield part
 
 
 @cache

@@ -169,15 +169,17 @@ def _direct_group_vectors(
 ) -> "GroupVectors | None":
     """Return the fastest transport that avoids host memory, if any; collective."""
     from dsgd_bench.fabric.gpu.fabric import choose_transport
-    from dsgd_bench.fabric.gpu.ipc_group import IpcGroupVectors
-    from dsgd_bench.fabric.gpu.nccl_group import NcclGroupVectors
+    from dsgd_bench.fabric.gpu.group_vectors import DirectGroupVectors
+    from dsgd_bench.fabric.gpu.ipc_collectives import IpcCollectives
 
+    fabric, length = group.fabric, length if group.index else 0
     if nccl := _group_nccl(group, device, gpu):
-        return NcclGroupVectors(nccl, device, length if group.index else 0, dtype)
+        return DirectGroupVectors(nccl, device, length, dtype)
     if gpu.transport == "staged":
         return None
-    if choose_transport(group.fabric, cast(Any, device), "auto").windows == "ipc":
-        return IpcGroupVectors(group.fabric, device, length, dtype)
+    if choose_transport(fabric, cast(Any, device), "auto").windows == "ipc":
+        ipc = IpcCollectives(fabric, fabric, device)
+        return DirectGroupVectors(ipc, device, length, dtype)
     return None
 
 

@@ -48,12 +48,7 @@ from dsgd_bench.fabric.gpu.nccl_setup import (
     CollectivesSetting,
     choose_collectives,
 )
-from dsgd_bench.fabric.gpu.staging import (
-    GpuBus,
-    MappedWindow,
-    StagedMessages,
-    time_chunks,
-)
+from dsgd_bench.fabric.gpu.staging import GpuBus, MappedWindow, StagedMessages
 from dsgd_bench.fabric.gpu.window import GpuWindow
 from dsgd_bench.fabric.mpi import job_cache
 from dsgd_bench.fabric.wrapped import WrappedFabric
@@ -246,6 +241,7 @@ class GpuFabric(WrappedFabric):
         self._staging_timer = fabric.ledger.time_staging()
         self._all_reduces: AllReduces | None = None  # for a GPU-aware library
         self.all_reduce_provenance: dict[str, Any] = {}
+        self._bus = GpuBus(self._staging_timer)
         fabric.attach_gpu(gpu.use)
         self.ipc: IpcCollectives | None = None
         if transport.messages == "ipc" or fabric.size == 1:
@@ -287,12 +283,12 @@ class GpuFabric(WrappedFabric):
         if self._gpu_aware:
             self._mpi.sum(x, self._all_reduces)
         else:
-            self._sum_chunks(x)
+            self._sum_chunks(x.reshape(-1))
         self._mpi.finish_average(x, entered)
 
     def _sum_chunks(self, x: Array) -> None:
         host = memory.empty_pinned_like(x)
-        for part in time_chunks(memory.stream_to_host(x, host), self._staging_timer):
+        for part in self._bus.download_chunks(x, host):
             self._mpi.sum(host[part])
             cuda.start_copy(host[part], x[part])
         with self._staging_timer:
@@ -302,7 +298,7 @@ class GpuFabric(WrappedFabric):
         self, form: SixteenBitFormat
     ) -> Callable[[Array], AbstractContextManager[None]] | None:
         """Return `averaging` in 16 bits, if NCCL or IPC is in use."""
-        return partial(self._direct.averaging_in, form) if self._direct else None
+        return partial(self._direct.averaging, form=form) if self._direct else None
 
     def connect_all_pairs(self) -> None:
         """Connect NCCL's all-to-all, so that its first use is not slow; collective."""

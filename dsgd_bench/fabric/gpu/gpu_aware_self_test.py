@@ -7,13 +7,14 @@ own launch. Each rank sends to a rank on the next host.
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 
 import numpy as np
 
 from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.cuda import Gpu
-from dsgd_bench.fabric.base import VectorWindow
+from dsgd_bench.fabric.base import VectorWindow, WordWindow
 from dsgd_bench.fabric.gpu.fabric import GpuFabric, GpuTransport
 from dsgd_bench.fabric.gpu.ipc_self_test import IpcSelfTest
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -81,16 +82,24 @@ class GpuAwareSelfTest:
         if failure := max(self._fabric.gather(failure)):
             return str(failure)
         self._is_correct = True
-        for _ in range(2):  # a library may mistake a new allocation for the freed one
-            window = self._paths[0].vectors(LENGTHS[-1], self._base)
-            self._check_window(window)
+        direct, helper = self._paths[0], self._paths[0].helper()
+        # A library may mistake a new allocation for the freed one, or fail only on a
+        # helper thread, on which most algorithms transfer.
+        for uses_helper in (False, True):
+            window, puts = direct.vectors(LENGTHS[-1], self._base), direct.words(1)
+            if uses_helper:
+                helper.start(partial(self._check_window, window, puts))
+                helper.join()
+            else:
+                self._check_window(window, puts)
+            puts.free()
             window.free()
             self._gpu.free_unused_memory()
+        helper.close()
         return self._conclude([self._time_window(path) for path in self._paths])
 
-    def _check_window(self, window: VectorWindow) -> None:
-        fabric, rank = self._fabric, self._fabric.rank
-        puts, first_round = fabric.words(1), self._round
+    def _check_window(self, window: VectorWindow, puts: WordWindow) -> None:
+        fabric, rank, first_round = self._fabric, self._fabric.rank, self._round
         for length in self._iterate_rounds():
             part, sent = slice(0, length), self._make_vector(length, rank)
             window.put(sent, self._target, part)
@@ -104,7 +113,7 @@ class GpuAwareSelfTest:
             window.getting(self._target, part, sent)()
             self._check(-sent, self._target)
             fabric.barrier()
-        puts.free()
+        window.flush(self._target)
 
     def _time_window(self, fabric: GpuFabric) -> float:
         """Return the seconds of puts and gets, which the hosts make in two turns."""

@@ -17,6 +17,8 @@ from numpy.typing import DTypeLike, NDArray
 
 from dsgd_bench.arrays import Array, Device, cuda
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
+from dsgd_bench.fabric.base import Wait
+from dsgd_bench.fabric.gpu.pending_average import PendingAverage
 from dsgd_bench.fabric.gpu.window import GpuWindow
 from dsgd_bench.fabric.mpi import interrupts
 from dsgd_bench.fabric.mpi.group_reducer import GroupReducer
@@ -66,17 +68,36 @@ class IpcCollectives:
         self.sum(x, 1 / self._size)
         self._fabric.met(x.nbytes, entered)
 
-    def averaging(self, x: Array) -> "_IpcAllReduce":
-        """Average `x` on a helper thread during a block, which must not touch `x`."""
-        return _IpcAllReduce(self, x, None)
+    def average_to(self, x: Array, root: int) -> None:  # noqa: ARG002
+        """Replace `x` by the average, on all ranks, without updating the ledger."""
+        self.sum(x, 1 / self._size)
 
-    def averaging_in(self, form: SixteenBitFormat, x: Array) -> "_IpcAllReduce":
-        """Act like `averaging`, but round the vectors and their mean to 16 bits."""
-        return _IpcAllReduce(self, x, form)
+    def broadcast(self, x: Array, root: int) -> None:
+        """Copy `x` of rank `root` to all ranks, without updating the ledger."""
+        self._wait_until_completed(self._started)
+        if self._size == 1 or not x.size:
+            return
+        length = self._reserve(-(-x.size // self._size), x.itemsize)
+        for start in range(0, x.size, length):
+            chunk = x[start : start + length]
+            slot = self._slot(root, (root + 1) % self._size, chunk.size, x.dtype)
+            if self._rank == root:
+                cuda.start_copy(chunk, slot)
+            self._meet()
+            if self._rank != root:
+                cuda.start_copy(slot, chunk)
+            self._meet()
 
-    def start_average(
-        self, x: Array, form: SixteenBitFormat | None
-    ) -> Callable[[], None]:
+    def averaging(
+        self, x: Array, form: SixteenBitFormat | None = None
+    ) -> PendingAverage:
+        """Average `x` on a helper thread during a block, which must not touch `x`.
+
+        With a `form`, the vectors and their mean are rounded to 16 bits.
+        """
+        return PendingAverage(partial(self._start_average, x, form))
+
+    def _start_average(self, x: Array, form: SixteenBitFormat | None) -> Wait:
         """Start averaging `x`, and return the function that waits for the mean."""
         fabric, entered = self._fabric, self._fabric.now()
         self._reducer = self._reducer or GroupReducer(self._private, self._gpu)
@@ -101,6 +122,7 @@ class IpcCollectives:
                 interrupts.poll()
 
     def _reduce(self, x: Array, scale: float, form: SixteenBitFormat | None) -> None:
+        x = x.reshape(-1)
         if self._size > 1 and x.size:
             length = self._reserve(-(-x.size // self._size), 2 if form else x.itemsize)
             for start in range(0, x.size, self._size * length):
@@ -207,18 +229,3 @@ class IpcCollectives:
 
 def _add_exactly(values: NDArray[Any], weight: float, out: Array) -> None:
     cuda.kernels().axpy(weight, values, out)
-
-
-class _IpcAllReduce:
-    """A non-blocking all-reduce; the array must not be touched inside the block."""
-
-    def __init__(
-        self, collectives: IpcCollectives, x: Array, form: SixteenBitFormat | None
-    ) -> None:
-        self._start = partial(collectives.start_average, x, form)
-
-    def __enter__(self) -> None:
-        self._wait = self._start()
-
-    def __exit__(self, *_: object) -> None:
-        self._wait()

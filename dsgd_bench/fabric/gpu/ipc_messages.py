@@ -4,13 +4,11 @@ The sender copies a vector into a buffer in its GPU's memory, and MPI carries a 
 that names this buffer. The receiver copies the vector out, and acknowledges it.
 
 A send is complete once its receive has been posted, as in MPI's rendezvous protocol.
-It never waits for the acknowledgment, because the receiver may be waiting on another
-channel. The sender takes a further buffer instead.
+Only the next send waits for the acknowledgment, so that a step allocates no buffer.
 """
 
 import struct
 import threading
-from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +24,10 @@ if TYPE_CHECKING:
 NOTICE = struct.Struct("3q128p")
 """A buffer's number and size, the size of the message, and the buffer's IPC handle."""
 
+MAX_WAIT_SECONDS, POLL_SECONDS = 0.05, 50e-6
+"""Longest wait for a buffer that is still being read, and the interval of its polls.
+The receiver may itself be waiting for this rank, so it then takes a further buffer."""
+
 
 @dataclass
 class _Buffer:
@@ -33,6 +35,10 @@ class _Buffer:
     allocation: memory.IpcVector
     is_held: bool = False  # by a channel, which may send it to further ranks
     acknowledgments: list[Any] = field(default_factory=list)  # MPI requests
+
+    def has_been_read(self) -> bool:
+        self.acknowledgments = [x for x in self.acknowledgments if not x.Test()]
+        return not self.acknowledgments
 
 
 class MessageBuffers:
@@ -54,25 +60,29 @@ class MessageBuffers:
 
     def store(self, values: NDArray[Any]) -> _Buffer:
         """Return a held buffer with a complete copy of `values`."""
-        self._fabric.drive_progress()  # for the acknowledgments
-        with self._lock:
-            buffer = self._find_buffer(values.nbytes)
-            buffer.is_held = True
+        deadline = self._fabric.now() + MAX_WAIT_SECONDS
+        while (buffer := self._hold_buffer(values.nbytes, deadline)) is None:
+            self._fabric.pause(POLL_SECONDS)
         place = buffer.allocation.vector[: values.nbytes]
         cuda.copy(values, place.view(values.dtype))
         return buffer
 
-    def _find_buffer(self, nbytes: int) -> _Buffer:
-        for buffer in self._buffers:
-            fits = nbytes <= buffer.allocation.vector.size < 2 * nbytes
-            if fits and not buffer.is_held:
-                pending = [x for x in buffer.acknowledgments if not x.Test()]
-                buffer.acknowledgments = pending
-                if not pending:
-                    return buffer
-        buffer = _Buffer(len(self._buffers), memory.IpcVector(nbytes, np.uint8))
-        self._buffers.append(buffer)
-        return buffer
+    def _hold_buffer(self, nbytes: int, deadline: float) -> _Buffer | None:
+        """Return a buffer for `nbytes`, or None if one may become free in time."""
+        with self._lock:
+            fitting = [
+                x
+                for x in self._buffers
+                if not x.is_held and nbytes <= x.allocation.vector.size < 2 * nbytes
+            ]
+            buffer = next(filter(_Buffer.has_been_read, fitting), None)
+            if buffer is None:
+                if fitting and self._fabric.now() < deadline:
+                    return None
+                buffer = _Buffer(len(self._buffers), memory.IpcVector(nbytes, np.uint8))
+                self._buffers.append(buffer)
+            buffer.is_held = True
+            return buffer
 
     def lend(self, buffer: _Buffer, nbytes: int, rank: int) -> NDArray[np.uint8]:
         """Reserve a held buffer until `rank` has read it, and return its notice."""
@@ -81,8 +91,8 @@ class MessageBuffers:
         size, handle = buffer.allocation.vector.size, buffer.allocation.handle
         return np.frombuffer(NOTICE.pack(buffer.number, size, nbytes, handle), np.uint8)
 
-    def start_read(self, notice: NDArray[Any], rank: int, out: NDArray[Any]) -> int:
-        """Queue the copy of a message of `rank`, and return its buffer's number."""
+    def read(self, notice: NDArray[Any], rank: int, out: NDArray[Any]) -> None:
+        """Copy a message of `rank` to `out`, and acknowledge it."""
         number, size, nbytes, handle = NOTICE.unpack(notice.tobytes())
         if nbytes != out.nbytes:
             raise FabricError(
@@ -97,11 +107,7 @@ class MessageBuffers:
                 if key not in self._mappings:
                     self._mappings[key] = memory.PeerIpcVector(handle, size, np.uint8)
                 vector = self._mappings[key].vector
-        cuda.start_copy(vector[:nbytes].view(out.dtype), out)
-        return int(number)
-
-    def acknowledge(self, rank: int, number: int) -> None:
-        """Tell `rank` that the copy from its buffer `number` has finished."""
+        cuda.copy(vector[:nbytes].view(out.dtype), out)
         self._fabric.wait(self._fabric.comm.Isend(b"", rank, number))
 
     def close(self) -> None:
@@ -122,8 +128,7 @@ class IpcMessages:
         self._messages, self._buffers = fabric.messages(), buffers
         self._stored: list[tuple[NDArray[Any], _Buffer]] = []
         # for each posted receive of a GPU vector, its notice, source and destination
-        self._expected: deque[tuple[NDArray[np.uint8], int, NDArray[Any]] | None]
-        self._expected = deque()
+        self._expected: list[tuple[NDArray[np.uint8], int, NDArray[Any]] | None] = []
 
     def send(self, values: NDArray[Any], rank: int) -> None:
         if not on_gpu(values):
@@ -146,16 +151,9 @@ class IpcMessages:
             self._expected.append((notice, rank, out))
 
     def arrive(self) -> None:
-        reads = []
-        while self._expected:
-            self._messages.complete_receive(blocking=True)
-            if message := self._expected.popleft():
-                notice, rank, out = message
-                reads.append((rank, self._buffers.start_read(notice, rank, out)))
-        if reads:
-            cuda.finish()  # the senders may overwrite their buffers next
-        for rank, number in reads:
-            self._buffers.acknowledge(rank, number)
+        while self._expected:  # in any order, so that a late sender delays no other
+            if message := self._expected.pop(self._messages.complete_any_receive()):
+                self._buffers.read(*message)
 
     def wait(self) -> None:
         self.arrive()

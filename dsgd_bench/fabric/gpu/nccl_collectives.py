@@ -9,9 +9,8 @@ for ``ncclAvg``.
 """
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -22,8 +21,10 @@ from numpy.typing import NDArray
 from dsgd_bench.arrays import Device, cuda
 from dsgd_bench.arrays.sixteen_bit import SixteenBitFormat
 from dsgd_bench.errors import FabricError
+from dsgd_bench.fabric.base import Wait
 from dsgd_bench.fabric.gpu import nccl_library
 from dsgd_bench.fabric.gpu.nccl_library import NcclCommunicator
+from dsgd_bench.fabric.gpu.pending_average import PendingAverage
 from dsgd_bench.fabric.mpi import job_cache
 
 if TYPE_CHECKING:
@@ -154,39 +155,36 @@ class NcclCollectives:
         self._run("all-reduce", partial(self._comm.sum, x))
         self._fabric.finish_average(x, entered)
 
-    def averaging(self, x: NDArray[Any]) -> "_NcclAllReduce":
-        """Average `x` during a ``with`` block, which must not touch `x`."""
-        return _NcclAllReduce(self, x)
+    def averaging(
+        self, x: NDArray[Any], form: SixteenBitFormat | None = None
+    ) -> PendingAverage:
+        """Average `x` during a ``with`` block, which must not touch `x`.
 
-    @contextmanager
-    def averaging_in(self, form: SixteenBitFormat, x: NDArray[Any]) -> Iterator[None]:
-        """Act like `averaging`, but send and sum 16 bits, within the memory of `x`."""
-        fabric = self._fabric
-        entered, packed = fabric.now(), form.pack(x)
-        enqueue = partial(self._comm.sum_encoded, packed, form.name)
+        With a `form`, 16 bits are sent and summed, within the memory of `x`.
+        """
+        return PendingAverage(partial(self._start_average, x, form))
+
+    def _start_average(self, x: NDArray[Any], form: SixteenBitFormat | None) -> Wait:
+        """Start averaging `x`, and return the function that waits for the sum."""
+        fabric, entered = self._fabric, self._fabric.now()
+        sent, enqueue = x, partial(self._comm.sum, x)
+        if form:
+            sent = form.pack(x)
+            enqueue = partial(self._comm.sum_encoded, sent, form.name)
         done = self._start("all-reduce", enqueue)
         fabric.ledger.training.transfer += fabric.now() - entered
-        yield
-        entered = fabric.now()
-        self._wait("all-reduce", done)
-        fabric.met(packed.nbytes, entered)
-        form.unpack(x)
-        x *= 1 / fabric.size
 
-    def start_average(self, x: NDArray[Any]) -> Completion:
-        """Start averaging `x`; pass the result to `finish_average`."""
-        entered = self._fabric.now()
-        done = self._start("all-reduce", partial(self._comm.sum, x))
-        self._fabric.ledger.training.transfer += self._fabric.now() - entered
-        return done
-
-    def finish_average(self, x: NDArray[Any], done: Completion) -> None:
-        """Wait for the sum and queue its division, unless NCCL has been aborted."""
-        if not self._fabric.broken:
-            entered = self._fabric.now()
+        def wait() -> None:
+            if fabric.broken:  # NCCL has been aborted
+                return
+            waiting_since = fabric.now()
             self._wait("all-reduce", done)
-            self._fabric.met(x.nbytes, entered)
-            x *= 1 / self._fabric.size
+            fabric.met(sent.nbytes, waiting_since)
+            if form:
+                form.unpack(x)
+            np.multiply(x, 1 / fabric.size, out=x)
+
+        return wait
 
     def average_to(self, x: NDArray[Any], root: int) -> None:
         """Replace `x` of rank `root` by the average, without updating the ledger."""
@@ -200,7 +198,7 @@ class NcclCollectives:
         """Gather every rank's block of `values` on all ranks, in place."""
         entered = self._fabric.now()
         self._run("all-gather", partial(self._comm.all_gather, values))
-        self._record_blocks(values.nbytes, entered)
+        self._fabric.record_block_collective(values.nbytes, entered)
 
     def connect_all_pairs(self) -> None:
         """Run a first, small all-to-all, which connects all pairs of ranks.
@@ -227,7 +225,7 @@ class NcclCollectives:
         entered = self._fabric.now()
         self.connect_all_pairs()
         self._run("all-to-all", partial(self._comm.all_to_all, values, out))
-        self._record_blocks(values.nbytes, entered)
+        self._fabric.record_block_collective(values.nbytes, entered)
 
     def close(self) -> None:
         """Free the communicator, or keep it for the job's next trial; collective."""
@@ -237,10 +235,6 @@ class NcclCollectives:
             return
         free, discard = self._comm.destroy, self._comm.abort
         job_cache.put(self._fabric, CONNECTION_KEY, self._connection, free, discard)
-
-    def _record_blocks(self, nbytes: int, entered: float) -> None:
-        others = self._fabric.size - 1
-        self._fabric.met(nbytes // self._fabric.size * others, entered, others)
 
     def _run(self, name: str, enqueue: Callable[[], None]) -> None:
         self._wait(name, self._start(name, enqueue))
@@ -270,16 +264,3 @@ class NcclCollectives:
             "watchdog and gpu.nccl_timeout in the machine file, or the argument "
             f"timeout of DistributedOptimizer; to do without {library}, {USE_MPI_HINT}"
         )
-
-
-class _NcclAllReduce:
-    """A non-blocking all-reduce; the array must not be touched inside the block."""
-
-    def __init__(self, collectives: NcclCollectives, x: NDArray[Any]) -> None:
-        self._collectives, self._x = collectives, x
-
-    def __enter__(self) -> None:
-        self._done = self._collectives.start_average(self._x)
-
-    def __exit__(self, *_: object) -> None:
-        self._collectives.finish_average(self._x, self._done)

@@ -14,7 +14,7 @@ the gradient, so accumulation does not hide that time, which counts as ``update`
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
@@ -25,6 +25,7 @@ from numpy.typing import NDArray
 from dsgd_bench import arrays
 from dsgd_bench.arrays import cuda, memory, on_gpu
 from dsgd_bench.arrays.kernels import address
+from dsgd_bench.arrays.sixteen_bit import slices_of_length
 from dsgd_bench.fabric.base import VectorWindow, Wait
 from dsgd_bench.fabric.staging_timer import StagingTimer
 
@@ -40,16 +41,6 @@ MAX_CHUNKS = 64
 """Limit on a vector's chunks, since starting a copy occupies the calling thread."""
 
 
-def time_chunks(chunks: Iterator[slice], timer: StagingTimer) -> Iterator[slice]:
-    """Yield the `chunks` of a copy, and time only the waits for them."""
-    while True:
-        with timer:
-            chunk = next(chunks, None)
-        if chunk is None:
-            return
-        yield chunk
-
-
 class GpuBus:
     """`base.Bus` with a side stream per direction, so that both can be busy at once."""
 
@@ -59,8 +50,7 @@ class GpuBus:
 
     def chunks(self, x: NDArray[Any], at_least: int = 1) -> Sequence[slice]:
         step = max(memory.CHUNK_BYTES // x.itemsize, -(-x.size // MAX_CHUNKS))
-        step = max(1, min(step, -(-x.size // at_least)))
-        return [slice(at, min(at + step, x.size)) for at in range(0, x.size, step)]
+        return slices_of_length(x.size, max(1, min(step, -(-x.size // at_least))))
 
     def empty_pinned_like(self, x: NDArray[Any]) -> NDArray[Any]:
         return memory.empty_pinned_like(x)
@@ -70,6 +60,14 @@ class GpuBus:
 
     def uploading(self, values: NDArray[Any], out: NDArray[Any]) -> Wait:
         return self._start_copy(self._uploads, values, out)
+
+    def download_chunks(self, x: NDArray[Any], out: NDArray[Any]) -> Iterator[slice]:
+        """Start copying all `chunks` of `x` to `out`, and yield each as it arrives."""
+        parts = self.chunks(x)
+        waits = [self.downloading(x[part], out[part]) for part in parts]
+        for part, wait in zip(parts, waits, strict=True):
+            wait()
+            yield part
 
     def _start_copy(
         self, stream: cuda.SideStream, values: NDArray[Any], out: NDArray[Any]
@@ -120,16 +118,13 @@ class StagedMessages:
         if not on_gpu(values):
             self._messages.send(values, rank)
             return
-        host, parts = self._staging[values], self._bus.chunks(values)
-        # skip the copy if the vector is already staged for another rank
-        if host.ctypes.data in self._buffers_in_flight:
-            for part in parts:
-                self._messages.send(host[part], rank)
-            return
+        host = self._staging[values]
+        if host.ctypes.data in self._buffers_in_flight:  # staged for another rank
+            parts: Iterable[slice] = self._bus.chunks(values)
+        else:
+            parts = self._bus.download_chunks(values, host)
         self._buffers_in_flight.add(host.ctypes.data)
-        downloads = [self._bus.downloading(values[part], host[part]) for part in parts]
-        for part, wait in zip(parts, downloads, strict=True):
-            wait()
+        for part in parts:
             self._messages.send(host[part], rank)
             self._upload_arrivals(blocking=False)
 
@@ -186,7 +181,7 @@ class MappedWindow:
     """
 
     def __init__(self, window: VectorWindow, timer: StagingTimer) -> None:
-        self._window, self._timer = window, timer
+        self._window, self._timer, self._bus = window, timer, GpuBus(timer)
         self.connect = getattr(window, "connect", None)
         self.memory = window.memory
         self._mapped = memory.MappedHostMemory(window.memory)
@@ -241,11 +236,8 @@ class MappedWindow:
             return
         host = self._staging[values]
         readers = self._readers.setdefault(address(host), set())
-        chunks = (
-            memory.chunks(values)
-            if readers
-            else time_chunks(memory.stream_to_host(values, host), self._timer)
-        )
+        bus = self._bus
+        chunks = bus.chunks(values) if readers else bus.download_chunks(values, host)
         readers.add(rank)
         for chunk in chunks:
             target = slice(part.start + chunk.start, part.start + chunk.stop)

@@ -1,12 +1,11 @@
 """Two-sided (point-to-point) messages of the MPI fabric."""
 
-from collections.abc import Callable, Sequence
-from itertools import zip_longest
 from typing import Any
 
 from mpi4py import MPI
 from numpy.typing import NDArray
 
+from dsgd_bench.fabric.mpi import interrupts
 from dsgd_bench.fabric.mpi.communicator import Communicator
 from dsgd_bench.fabric.mpi.large_counts import check_count
 
@@ -35,13 +34,18 @@ class MpiMessages:
         check_count(out.size)
         self._receives.append(self._comm.Irecv(out, rank))
 
-    def arrive(self, callbacks: Sequence[Callable[[], None] | None] = ()) -> None:
-        """Wait for all posted receives in order, and call the callback of each."""
-        for request, callback in zip_longest(self._receives, callbacks):
+    def arrive(self) -> None:
+        for request in self._receives:
             self._fabric.wait(request)
-            if callback is not None:
-                callback()
         self._receives.clear()
+
+    def complete_any_receive(self) -> int:
+        """Wait for any posted receive, and return its position among them."""
+        if self._fabric.oversubscribed or interrupts.are_enabled():
+            self._fabric.until(lambda: any(x.Get_status() for x in self._receives))
+        position = MPI.Request.Waitany(self._receives)
+        del self._receives[position]
+        return position
 
     def complete_receive(self, *, blocking: bool) -> bool:
         """Wait for the oldest posted receive, or test it; return whether it is done."""

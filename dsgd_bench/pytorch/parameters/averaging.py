@@ -56,10 +56,8 @@ def broadcast_vector(
     """Copy `x` of rank `root` to all ranks; a vector on a GPU needs `ipc`."""
     if ipc is None:
         fabric.broadcast(x.view(np.uint8), root)
-        return
-    if fabric.rank != root:
-        x.fill(0.0)
-    ipc.sum(x)
+    else:
+        ipc.broadcast(x, root)
 
 
 def average_vector(

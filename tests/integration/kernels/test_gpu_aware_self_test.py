@@ -79,6 +79,7 @@ def test_one_launch_selects_the_direct_path_except_beside_nccl(tmp_path):
         ("crash", UNFINISHED, "gpu-aware"),
         ("hang", UNFINISHED, None),  # on a busy host, the messages may time out too
         ("stale", "wrong data", "gpu-aware"),
+        ("stale on helpers", "wrong data", "gpu-aware"),
         ("slow", "times as long as staging", "gpu-aware"),
     ],
 )

@@ -151,6 +151,37 @@ def test_a_buffer_is_reused_only_after_its_message_is_read(gpu_fabric_factory, f
     device.close()
 
 
+@pytest.mark.mpi(min_size=3)
+def test_a_sender_keeps_its_buffer_while_its_receiver_waits_for_another(
+    gpu_fabric_factory, monkeypatch
+):
+    """Rank 0 first expects rank 2, which sends only after rank 1 has sent twice."""
+    from dsgd_bench.fabric.gpu import ipc_messages
+
+    monkeypatch.setattr(ipc_messages, "MAX_WAIT_SECONDS", 30.0)
+    fabric = MpiFabric(MPI.COMM_WORLD)
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "ipc")
+    channel, rank = device.messages(), fabric.rank
+    vectors = [device.gpu.put(np.full(5, 10.0 * rank + k)) for k in range(3)]
+    if rank == 0:
+        for x, source in zip(vectors, (2, 1, 1), strict=True):
+            channel.receive(x, source)
+    elif rank == 1:
+        for x in vectors[:2]:
+            channel.send(x, 0)
+            channel.wait()
+        fabric.send_bytes(np.zeros(1, np.uint8), 2)
+    elif rank == 2:
+        fabric.receive_bytes(np.zeros(1, np.uint8), 1)
+        channel.send(vectors[0], 0)
+    channel.close()
+    buffers = fabric.gather(len(device._message_buffers._buffers))
+    device.close()
+    fabric.close()
+    assert buffers[:3] == [0, 1, 1]
+    assert rank or [x.get()[0] for x in vectors] == [20, 10, 11]
+
+
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("failing_rank", [0, 1])
 @pytest.mark.parametrize(

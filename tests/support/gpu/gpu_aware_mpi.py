@@ -7,6 +7,7 @@ slow, so that an intact library always has the higher rate.
 import os
 import signal
 import sys
+import threading
 import time
 
 from dsgd_bench.fabric.mpi import gpu_support
@@ -47,7 +48,10 @@ def _plant_in_windows(fault: str) -> None:
         elif fault == "slow" and values.size > 2**13 and len(puts) > 4:  # timed
             time.sleep(6 * STAGING_SECONDS)
         # One rank's third put is lost, so that its target reads the earlier values.
-        if not (fault == "stale" and len(puts) == 3 and rank == 1):
+        is_lost = fault == "stale" and len(puts) == 3 and rank == 1
+        if fault == "stale on helpers":
+            is_lost = threading.current_thread() is not threading.main_thread()
+        if not is_lost:
             put(window, values, rank, part)
 
     DeviceWindow.put = faulty_put

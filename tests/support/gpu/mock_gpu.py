@@ -366,11 +366,6 @@ def copy(values: Any, out: Any) -> None:
     finish()
 
 
-def chunks(x: Any) -> list[slice]:
-    step = CHUNK_BYTES // x.itemsize
-    return [slice(start, min(start + step, x.size)) for start in range(0, x.size, step)]
-
-
 _HOST_BLOCKS: dict[int, NDArray[np.uint8]] = {}
 
 
@@ -390,16 +385,19 @@ def empty_pinned_like(like: Any) -> NDArray[Any]:
 
 
 def start_side_copy(stream: SideStream, values: Any, out: Any) -> Callable[[], None]:
-    copy(values, out)
-    return finish
+    """Upload at once, but deliver a download only when a thread waits for it."""
+    if isinstance(out, Vector):
+        copy(values, out)
+        return finish
+    _check_same_layout(values.values, out)
+    undelivered, lock = [values.get()], threading.Lock()
 
+    def wait() -> None:
+        with lock:
+            if undelivered:
+                np.copyto(out, undelivered.pop())
 
-def stream_to_host(values: Any, out: NDArray[Any]) -> Iterator[slice]:
-    _check_same_layout(_memory(values), out)
-    finish()
-    for part in chunks(values):  # later chunks must not have arrived yet
-        np.copyto(out[part], _memory(values)[part])
-        yield part
+    return wait
 
 
 class MappedHostMemory:
@@ -461,8 +459,7 @@ def install() -> None:
         setattr(cuda, name, globals()[name])
     setattr(cuda, "kernels", Kernels)  # noqa: B010 (mypy knows no such attribute)
     for name in (
-        *("chunks", "empty_pinned_like", "stream_to_host"),
-        *("CHUNK_BYTES", "start_side_copy"),
+        *("CHUNK_BYTES", "empty_pinned_like", "start_side_copy"),
         *("MappedHostMemory", "IpcVector", "PeerIpcVector"),
     ):
         setattr(memory, name, globals()[name])

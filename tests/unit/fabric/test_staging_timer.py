@@ -71,12 +71,10 @@ def test_the_copies_of_a_gpu_are_timed_and_the_network_is_not(monkeypatch):
         from dsgd_bench.fabric.gpu import staging
 
         x, host = mock_gpu.Gpu().put(np.zeros(4)), np.zeros(4)
-        chunks = (taking(1, part)() for part in mock_gpu.chunks(x))
-        monkeypatch.setattr(staging.memory, "stream_to_host", lambda *_: chunks)
         monkeypatch.setattr(staging.memory, "start_side_copy", lambda *_: taking(10))
         window = SimpleNamespace(memory=host, put=taking(1000))
         staging.MappedWindow(window, timer).put(x, 1, slice(0, 4))
         wait = staging.GpuBus(timer).uploading(host, x)
         clock.time += 1000
         wait()
-    assert timer.read() == 2 * 1 + 10
+    assert timer.read() == (2 + 1) * 10  # two chunks, and the upload

@@ -123,10 +123,15 @@ def collectives_take_several_rounds():
     for length in (1, 70, 1001):
         pattern = np.arange(length, dtype=np.float32) % 32
         vectors = [put(pattern + 2 * rank) for _ in range(3)]
-        with fabric.averaging(vectors[0]), fabric.ipc.averaging_in(form, vectors[1]):
+        with fabric.averaging(vectors[0]), fabric.ipc.averaging(vectors[1], form):
             fabric.average(vectors[2])
         for x in vectors:
             np.testing.assert_allclose(x.get(), pattern + size - 1, rtol=1e-6)
+        matrix = put(np.stack([pattern, -pattern]) * (2 * rank + 1))
+        fabric.average(matrix)
+        np.testing.assert_allclose(matrix.get() / size, [pattern, -pattern], rtol=1e-6)
+        fabric.ipc.broadcast(x := put(-pattern * rank), size - 1)
+        assert x.get().tobytes() == (-pattern * (size - 1)).tobytes()  # also of -0.0
         blocks = np.add.outer(100 * np.arange(size), pattern)
         sent, received = put(blocks.ravel() + 1000 * rank), put(0 * blocks.ravel())
         fabric.all_to_all(sent, received)
