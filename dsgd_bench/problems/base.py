@@ -290,6 +290,8 @@ class ProblemExtras:
         Whether a workload fails on other batch sizes than the user's, such as odd ones.
     has_sparse_gradients : bool
         Whether the user's own script gets a gradient as a sparse tensor.
+    copied_bytes : int
+        Size of the parameters that a process keeps an aligned copy of, on its device.
     skips_validation : bool
         Whether a PyTorch problem's evaluations leave out the validation set.
     sample_seed : int
@@ -308,7 +310,7 @@ class ProblemExtras:
     can_run = True
     needs_full_batches = has_sparse_gradients = False
     skips_validation = False
-    sample_seed = 0
+    copied_bytes = sample_seed = 0
     workload_settings = WorkloadSettings()
 
     def least_batch(self) -> int:

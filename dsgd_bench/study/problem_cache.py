@@ -33,7 +33,7 @@ class ProblemOutline(ProblemExtras):
         self.needs_full_batches = problem.needs_full_batches
         self.updates_buffers = problem.updates_buffers
         self.has_sparse_gradients = problem.has_sparse_gradients
-        self.sums_loss = problem.sums_loss
+        self.sums_loss, self.copied_bytes = problem.sums_loss, problem.copied_bytes
         self.workload_settings = problem.workload_settings
 
 

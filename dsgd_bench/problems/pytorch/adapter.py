@@ -230,6 +230,7 @@ class TorchProblem(ProblemExtras):
         self.has_sparse_gradients = any(map(_is_sparse_table, self._module.modules()))
         self.dimension = self._views.slices[-1].stop
         self.shapes = [tuple(parameter.shape) for parameter in trained]
+        self.copied_bytes = self._guard.count_aligned_bytes(self.dtype.itemsize)
         flat = torch.cat([p.detach().reshape(-1).cpu() for p in trained])
         self._initial_model: Array = flat.numpy()
         self._uses_global_generators = task.lazy  # any sample may draw from them

@@ -32,9 +32,9 @@ class BackwardPass:
     ) -> None:
         self._views, self._guard, self._context = views, guard, context
         self._overlap, self.has_sparse_gradients = True, False
-        self._hooked = False
+        self._hooked: set[int] = set()
         self._ready: ReadyCallback | None = None
-        self._unreported = 0
+        self._is_running, self._unreported = False, 0
         self._versions: dict[int, int] = {}
 
     def calibrate(self, loss: torch.Tensor) -> None:
@@ -93,49 +93,50 @@ class BackwardPass:
         self._unreported = len(self._views.slices)
         # Each thread has its own cuDNN plans, so all passes must use the same one.
         with torch.autograd.set_multithreading_enabled(False), self._context.sharing():
-            if ready is not None and self._overlap:
-                self._run_with_hooks(loss, ready)
-            else:
-                loss.backward()
+            self._run_with_hooks(loss, ready if self._overlap else None)
             for index in range(self._unreported):
                 self._views.gradient(index)
             while ready is not None and self._unreported:
                 self._report_next(ready)
 
-    def _run_with_hooks(self, loss: torch.Tensor, ready: ReadyCallback) -> None:
-        if not self._hooked:
-            self._register_hooks()
+    def _run_with_hooks(self, loss: torch.Tensor, ready: ReadyCallback | None) -> None:
+        # A copied gradient would otherwise keep its own memory until the pass ends.
+        wanted = self._views.copied if ready is None else range(self._unreported)
+        if len(self._hooked) < len(wanted):
+            self._register_hooks(set(wanted) - self._hooked)
         self._versions.clear()
-        self._ready = ready
+        self._ready, self._is_running = ready, True
         try:
             loss.backward()
         finally:
-            self._ready = None
+            self._ready, self._is_running = None, False
         for index, version in self._versions.items():
             if self._views.gradient(index)._version != version:
                 self._handle_late_change(index)
 
-    def _register_hooks(self) -> None:
+    def _register_hooks(self, indices: set[int]) -> None:
         """Register hooks that are removed when this object is freed.
 
         The garbage collector cannot follow a tensor's reference to its hooks, so a
         strong reference back would keep the module and its vectors forever.
         """
         owner = weakref.proxy(self)
-        for index, parameter in enumerate(self._views.parameters):
-            if parameter.requires_grad:
+        for index in indices:
+            if (parameter := self._views.parameters[index]).requires_grad:
                 hook = partial(BackwardPass._on_accumulated, owner, index)
                 handle = parameter.register_post_accumulate_grad_hook(hook)
                 weakref.finalize(self, handle.remove)  # the user may keep the module
-        self._hooked = True
+        self._hooked |= indices
 
     def _on_accumulated(self, index: int, _: torch.Tensor) -> None:
         """Record a parameter's gradient, and report those that are next in order."""
-        if self._ready is None or index >= self._unreported:
+        if not self._is_running or index >= self._unreported:
             return
-        self._versions[index] = self._views.gradient(index)._version
-        while self._unreported - 1 in self._versions:
-            self._report_next(self._ready)
+        gradient = self._views.gradient(index)
+        if self._ready is not None:
+            self._versions[index] = gradient._version
+            while self._unreported - 1 in self._versions:
+                self._report_next(self._ready)
 
     def _report_next(self, ready: ReadyCallback) -> None:
         self._unreported -= 1

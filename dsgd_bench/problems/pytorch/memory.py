@@ -1,9 +1,9 @@
 """Zero-copy memory sharing with PyTorch through DLPack, and CUDA stream ordering.
 
-Parameters and their gradients are views of flat vectors, so nothing is copied. On a
-GPU, PyTorch runs on a dedicated stream, because its default one would wait for the
-streams of all threads. The dedicated stream first waits for the work queued on the
-caller's stream. Reading the loss synchronizes it.
+Parameters and their gradients are views of flat vectors. On a GPU, PyTorch runs on a
+dedicated stream, because its default one would wait for the streams of all threads.
+The dedicated stream first waits for the work queued on the caller's stream. Reading the
+loss synchronizes it.
 """
 
 import re
@@ -29,6 +29,10 @@ if TYPE_CHECKING:
 
 MAX_CACHED_VECTORS = 8
 """Flat vectors whose views are cached. Algorithms alternate between two or three."""
+
+MIN_COPIED_ELEMENTS = 2**19
+"""Size from which a parameter's gradient is copied into the vector. That moves half as
+many bytes as zeroing and accumulating, but needs a hook in Python."""
 
 _DRIVER_MEMORY = re.compile(r"(CUDA|HIP) error: (out of memory|\w+_ALLOC_FAILED)")
 """PyTorch's messages for an allocation by the driver, or by cuBLAS."""
@@ -101,6 +105,11 @@ class ParameterViews:
         Parameters in their order in the flat vector.
     channels_last : bool
         Whether the vector stores convolution weights with their input channels last.
+
+    Attributes
+    ----------
+    copied : list of int
+        The parameters whose gradients only `gradient` puts into the vector.
     """
 
     def __init__(
@@ -113,6 +122,9 @@ class ParameterViews:
         for parameter in self.parameters:
             start, end = end, end + parameter.numel()
             self.slices.append(slice(start, end))
+        sizes = [parameter.numel() for parameter in self.parameters]
+        self.copied = [i for i, n in enumerate(sizes) if n >= MIN_COPIED_ELEMENTS]
+        self._zeroed = [i for i, n in enumerate(sizes) if 0 < n < MIN_COPIED_ELEMENTS]
         self._cache: OrderedDict[int, FlatViews] = OrderedDict()
         self._model: FlatViews | None = None
         self._gradient: FlatViews | None = None
@@ -137,7 +149,7 @@ class ParameterViews:
         return parts
 
     def bind_gradient(self, out: Array) -> None:
-        """Zero `out` and make backward passes accumulate their gradients in it."""
+        """Clear the gradients, and make `out` the vector that receives later ones."""
         gradient = self.views_of(out)
         if gradient is not self._gradient:
             # `.data` gives each part a version counter of its own, and keeps the cached
@@ -148,21 +160,28 @@ class ParameterViews:
             ):
                 parameter.grad = part
             self._gradient, self._gradient_views = gradient, gradient.parts
-        gradient.whole.zero_()
+        for index in self.copied:
+            self.parameters[index].grad = None
+        if not self.copied:
+            gradient.whole.zero_()
+        elif self._zeroed:
+            torch._foreach_zero_([gradient.parts[index] for index in self._zeroed])
 
     def gradient(self, index: int) -> torch.Tensor:
         """Return a parameter's part of the gradient vector, brought up to date.
 
-        If the module has replaced ``.grad``, as ``zero_grad`` does, the new gradient is
-        copied into the vector and ``.grad`` is bound to the vector again.
+        If ``.grad`` was cleared or replaced, as by a module's ``zero_grad``, the new
+        gradient is copied into the vector and ``.grad`` is bound to the vector again.
         """
         parameter, part = self.parameters[index], self._gradient_parts[index]
         actual, view = parameter.grad, self._gradient_views[index]
         if actual is not part or not part.is_set_to(view):
-            values = None if actual is None else actual.detach().to_dense()
+            values = None if actual is None else actual.detach()
             part.data = view
             if values is None:
                 part.zero_()
+            elif values.is_sparse:
+                part.zero_().add_(values)
             else:
                 part.copy_(values)
             parameter.grad = part

@@ -84,6 +84,14 @@ class ParameterGuard:
         """Return the error for a parameter that cannot be trained."""
         return ParameterError(f"parameter {name} of {self._subject} {reason}")
 
+    def count_aligned_bytes(self, itemsize: int) -> int:
+        """Return the size of the aligned copies, if the vector itself is aligned."""
+        return sum(
+            (part.stop - part.start) * itemsize
+            for part in self._views.slices
+            if part.start * itemsize % ALIGNMENT_BYTES
+        )
+
     def record_frozen(self) -> None:
         """Record the values with which `check_frozen` compares."""
         self._checksums = _sum_frozen_bits(self._module)

@@ -6,6 +6,7 @@ import pytest
 from dsgd_bench import problems
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.study.plan import estimate_cost
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -17,6 +18,7 @@ WORKLOAD = """
 import torch
 from torch import nn
 from torch.nn import functional as F
+from torch.utils.checkpoint import checkpoint
 from torch.utils.data import TensorDataset
 
 class Model(nn.Module):
@@ -38,6 +40,21 @@ class Model(nn.Module):
 def make():
     train = TensorDataset(torch.randn(48, 3), torch.arange(48) % 3)
     return dict(model=Model(), train=train, evaluation_batch={evaluation_batch})
+"""
+
+TWO_TENSORS = """
+import torch
+
+class Model(torch.nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.parts = torch.nn.ParameterList(map(torch.ones, {sizes}))
+
+    def forward(self, x):
+        return (x.mean() - self.parts[0].mean() - self.parts[1].mean()) ** 2
+
+def make():
+    return dict(model=Model(), train=[*torch.ones(8, 1)])
 """
 
 FROZEN = "self.teacher = nn.Parameter(torch.ones(3), requires_grad=False)"
@@ -92,6 +109,81 @@ def test_parameters_are_aligned_and_follow_the_vector(make, offset):
         torch.nn.functional.cross_entropy(scores, labels).backward()
         np.testing.assert_allclose(gradient, plain.grad, atol=1e-5)
     train_and_evaluate(problem)
+
+
+@pytest.mark.parametrize("device", ["cpu", "cuda"])
+def test_the_plan_counts_the_aligned_copies(tmp_path, device):
+    """Two models have the same size, but one begins with a tensor of an odd size."""
+    costs = []
+    for sizes in (4, 2**18), (3, 2**18 + 1):
+        file = tmp_path / f"first_of_{sizes[0]}.py"
+        file.write_text(TWO_TENSORS.format(sizes=sizes))
+        tables = {
+            "study": {"ranks": 1, "budget": {"steps": 3}},
+            "algorithm": {"kind": "allreduce"},
+            "problem": {"kind": "torch", "batch": 2, "workload": f"{file}:make"},
+            "compute": {"device": device, "precision": "float32"},
+        }
+        cost = estimate_cost(read_study(tables).trials[0])
+        costs.append(np.array([cost.memory_per_rank, cost.gpu_memory]))
+    copied = 4 * (2**18 + 1)
+    assert [*costs[1] - costs[0]] == ([copied, 0] if device == "cpu" else [0, copied])
+
+
+@pytest.mark.parametrize("reports", [False, True])
+def test_a_large_gradient_is_written_once(make, monkeypatch, reports):
+    """The scalar is zeroed and accumulated into; the others are large, one unused."""
+    from torch.utils._python_dispatch import TorchDispatchMode
+    from torch.utils._pytree import tree_leaves
+
+    from dsgd_bench.problems.pytorch import memory
+
+    gradient, writes = np.full(13 + 2, np.nan, np.float32), []
+
+    class WriteRecorder(TorchDispatchMode):
+        def __torch_dispatch__(self, operator, types, arguments=(), options=None):
+            if operator._schema.is_mutable:
+                for tensor in tree_leaves(arguments[0]):
+                    if np.shares_memory(tensor.detach().numpy(), gradient):
+                        writes.append(tensor.numel())
+            return operator(*arguments, **options or {})
+
+    monkeypatch.setattr(memory, "MIN_COPIED_ELEMENTS", 2)
+    problem = make("self.unused = nn.Parameter(torch.ones(2))")
+    x = problem.initial()
+    with WriteRecorder():
+        problem.gradient(x, np.arange(BATCH), gradient, id if reports else None)
+    assert sorted(writes) == [1, 1, 2, 3, 9]
+    plain = torch.tensor(x, requires_grad=True)
+    inputs, labels = problem._task.train.dataset[:BATCH]
+    scores = plain[0] * (inputs @ plain[3:12].view(3, 3).T + plain[12:])
+    torch.nn.functional.cross_entropy(scores, labels).backward()
+    np.testing.assert_allclose(gradient, plain.grad, atol=1e-6)
+
+
+@pytest.mark.parametrize("reports", [False, True])
+@pytest.mark.parametrize(
+    "forward",
+    [
+        "x = x + self.table(y)",
+        "x = x + self.table(y) + self.table.weight[0]",
+        "self.zero_grad(); x = x + self.table(y)",
+        "x = checkpoint(self.layer, self.layer(x + self.table(y)), use_reentrant=True)",
+    ],
+)
+@pytest.mark.filterwarnings("ignore:None of the inputs have requires_grad")
+def test_copied_gradients_equal_accumulated_ones(make, monkeypatch, forward, reports):
+    from dsgd_bench.problems.pytorch import memory
+
+    gradients = np.full((2, 13 + 9), np.nan, np.float32)
+    for gradient, elements in zip(gradients, (100, 1), strict=True):
+        monkeypatch.setattr(memory, "MIN_COPIED_ELEMENTS", elements)
+        problem = make("self.table = nn.Embedding(3, 3, sparse=True)", forward)
+        x = problem.initial()
+        for _ in range(2):
+            problem.gradient(x, np.arange(BATCH), gradient, id if reports else None)
+    assert gradients.all()
+    np.testing.assert_allclose(*gradients, atol=1e-6, equal_nan=False)
 
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])

@@ -19,6 +19,7 @@ pytestmark = [
 ]
 
 CHECKS = (
+    "gradients_take_no_further_model",
     "problems_share_one_cache",
     "micro_batches_are_averaged_before_they_are_ready",
     "a_trial_returns_the_cache_of_earlier_ones",

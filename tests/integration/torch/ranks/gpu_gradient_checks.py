@@ -14,6 +14,7 @@ from dsgd_bench.arrays import cuda
 from dsgd_bench.config import read_study
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host.cpu_contention import CpuMeter
+from dsgd_bench.problems.pytorch import memory
 from dsgd_bench.problems.pytorch.synthetic import SyntheticProblem
 from dsgd_bench.pytorch import get_rank
 from dsgd_bench.pytorch.job import world
@@ -29,6 +30,7 @@ from dsgd_bench.trial.standard import omission
 from tests.integration.torch.ranks import gpus
 from tests.support.emulated_cuda import cupy_modules, driver, torch_cuda
 from tests.support.paths import ROOT
+from tests.support.workloads import deep_workload
 from tests.support.workloads.image_folders import write_image_folder
 
 SMALL = "problem.shrink=32", "problem.batch=4", "study.budget.steps=2"
@@ -117,6 +119,18 @@ def micro_batches_are_averaged_before_they_are_ready():
         run_trial(trial_of(f"algorithm.kind={kind}", "compute.accumulation=2"))
 
 
+@patch.object(memory, "MIN_COPIED_ELEMENTS", 1)
+def gradients_take_no_further_model():
+    """Each of the equal layers is moved into the vector before the next one ends."""
+    workload = f"{deep_workload.__file__}:make"
+    problem = create_problem("float32", "torch", workload=workload)
+    x = problem.initial()
+    g = np.zeros_like(x)
+    with gpus.measure() as usage:
+        problem.gradient(x, np.arange(2), g)
+    assert usage.peak_bytes < 2 * deep_workload.MODEL_BYTES / deep_workload.LAYERS
+
+
 def problems_share_one_cache():
     """A second problem allocates its activations from the blocks of the first."""
     torch.cuda.empty_cache()
@@ -159,6 +173,7 @@ def the_memory_check_counts_activations():
             omission.admit(world.connect(), trial, problem, gpu)
 
 
+@patch.object(memory, "MIN_COPIED_ELEMENTS", 100)
 def parts_are_final_on_the_callbacks_stream():
     """Each part is copied by another stream, which follows the callback's."""
     side = cuda.SideStream()
