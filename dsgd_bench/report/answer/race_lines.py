@@ -9,6 +9,7 @@ from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.io.phrases import format_roughly, join_names, pluralize
 from dsgd_bench.report.answer import names
 from dsgd_bench.report.answer.grid import Column
+from dsgd_bench.report.answer.training_factors import choose_margin
 from dsgd_bench.report.tables.numbers import format_duration, format_range
 from dsgd_bench.spec.cell import MISS_FACTOR
 
@@ -99,10 +100,14 @@ def describe_plain_gain(result: Result) -> str:
     if not (job and job.steps and step_seconds) or result.keeps_plain_ddp:
         return text
     before = job.steps * step_seconds
-    return (
-        f"{text} Your training of {job.steps:,} steps would take about"
-        f" {format_roughly(before / gain.speedup)} instead of {format_roughly(before)}."
+    after = before / gain.speedup
+    text += (
+        f" Your training of {job.steps:,} steps would take about"
+        f" {format_roughly(after)} instead of {format_roughly(before)}"
     )
+    if (margin := choose_margin(gain.best, gain.plain)) > 1:
+        text += f", or {format_roughly(margin * after)} with the advised safety margin"
+    return f"{text}."
 
 
 def _time_step(run: RunMetrics) -> float | None:

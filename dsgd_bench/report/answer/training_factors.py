@@ -21,6 +21,13 @@ from dsgd_bench.spec.own_batch import ACCUMULATION
 NEGLIGIBLE = 0.05
 """The distance from 1 below which a factor is not worth a change."""
 
+LONG_MARGIN, SHORT_MARGIN = 1.2, 1.44
+"""The factors on the samples that a rival needed in the race, for a long and a short
+training. The race gives only their mean, and a short training tends to need more."""
+
+LONG_RACES = 5
+"""The least length of a long training, over plain DDP's steps to the race's target."""
+
 SCALED_KEYS = "lr", "raw_lr", "reference_batch", "scaling", "family", "schedule"
 """The keys of ``[optimizer]`` whose differences the factors express."""
 
@@ -73,6 +80,7 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
         ]
 
     samples = geometric_mean(own / other for own, other in pairs)
+    samples *= choose_margin(row, plain)
     steps = samples * plain.trial.training.global_batch / training.global_batch
     rate = _find_rate(trial, training) / _find_rate(plain.trial, plain.trial.training)
     rate = _choose_nearest_factor(rate, trial, plain.trial)
@@ -100,6 +108,15 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
     sentences.append(_describe_decay(trial, training))
     sentences.append(_describe_length(samples, steps, job))
     return sentences + _list_caveats(trial, training, plain)
+
+
+def choose_margin(row: ConfigSummary, plain: ConfigSummary) -> float:
+    """Return the advised length over the one that the race's samples suggest."""
+    if row.trial.is_all_reduce:
+        return 1.0
+    steps = (plain.trial.cell.job or JobSpec()).steps
+    race_steps = plain.group.median(lambda run: run.target.steps) or 0
+    return SHORT_MARGIN if 0 < steps < LONG_RACES * race_steps else LONG_MARGIN
 
 
 def _describe_length(samples: float, steps: float, job: JobSpec) -> str:

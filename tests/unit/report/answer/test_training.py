@@ -111,8 +111,8 @@ def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     """Each of 4 workers has its own AdamW, so the rate doubles and the decay halves."""
     rival, all_reduce = print_race()
     assert "peak learning rate by 6. Multiply your weight decay by 0.5." in rival
-    assert "Train on 1.5 times your samples" in rival
-    assert "warm-up steps by 0.375," in rival
+    assert "Train on 1.8 times your samples" in rival  # 1.5, and a rival's margin
+    assert "warm-up steps by 0.45," in rival
     assert "describes 200 steps of DDP" in rival
     assert "peak learning rate by 2. Keep your weight decay." in all_reduce
     assert "warm-up steps by 0.6," in all_reduce
@@ -142,9 +142,17 @@ def test_the_advice_is_in_the_units_of_the_job():
     """A step of the job has 4 ranks with 4 batches of 5, which take 10 s."""
     verdict, code = race_against_job(JobSpec(lr=0.001, steps=3600))
     assert "rate by 0.565, from 0.001 to 0.000565." in code
-    assert "Train for 2,700 steps instead of 3,600: multiply" in code
+    assert "Train for 3,240 steps instead of 3,600: multiply" in code
     assert "times your samples" not in code
-    assert "3,600 steps would take about 3.4 h instead of 10.0 h" in verdict.sentence
+    durations = "about 3.4 h instead of 10.0 h, or 4.0 h with the advised safety margin"
+    assert f"3,600 steps would take {durations}." in verdict.sentence
+
+
+@pytest.mark.parametrize(("steps", "advised"), [(400, 432), (1000, 900)])
+def test_a_training_of_few_races_gets_a_larger_margin(steps, advised):
+    """Plain DDP needs 160 steps in the race, and SGP 0.75 times as many."""
+    _, code = race_against_job(JobSpec(steps=steps))
+    assert f"Train for {advised} steps instead of {steps:,}:" in code
 
 
 @pytest.mark.parametrize(
