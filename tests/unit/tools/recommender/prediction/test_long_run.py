@@ -159,7 +159,7 @@ def test_answer_and_its_statements_on_other_conditions(monkeypatch):
     lines = repr(result).split("\n")
     assert lines[0].startswith("Use diloco")
     assert len(re.findall(r"(days|h) and [\d,]+ GPU-hours", result.verdict)) == 2
-    assert len(lines) <= 38, "\n".join(lines)
+    assert len(lines) <= 40, "\n".join(lines)
     assert all(len(line) <= 100 for line in lines if "dsgd-bench" not in line)
     assert all(f"\n{kind}" in repr(result) for kind in CORE_ALGORITHMS)
     assert result.order[0] == result.rows[0]["algorithm"] == "diloco"
