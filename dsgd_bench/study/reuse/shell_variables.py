@@ -20,6 +20,9 @@ _SET_FOR_RANKS = re.compile(
 )
 """Variables that a launcher or a rank may add, so that the shell need not have them."""
 
+_HYDRA_INTERFACE = "MPIR_CVAR_NEMESIS_TCP_NETWORK_IFACE"
+"""The variable in which MPICH's launcher passes on ``HYDRA_IFACE`` or ``-iface``."""
+
 _DEFAULTS = (
     *launch.YIELD_VARIABLES.values(),
     launch.WHEEL_PMI2_VARIABLES,
@@ -42,6 +45,10 @@ def find_change(
     """
     before = select_communication_variables(recorded)
     now = select_communication_variables(provenance.recorded_variables(os.environ))
+    if "HYDRA_IFACE" in ignored or "-iface" in launcher:
+        ignored = {*ignored, _HYDRA_INTERFACE}
+    elif _HYDRA_INTERFACE in before and "HYDRA_IFACE" in os.environ:
+        now.setdefault(_HYDRA_INTERFACE, os.environ["HYDRA_IFACE"])
     for name in sorted(before.keys() | now.keys()):
         if before.get(name) == now.get(name) or _WITHOUT_EFFECT.fullmatch(name):
             continue
