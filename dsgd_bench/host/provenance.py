@@ -31,12 +31,15 @@ PACKAGES = (
 )  # fmt: skip
 """Distributions whose versions are recorded, where installed."""
 
+INHERITED_NAMES = "DSGD_BENCH_INHERITED"
+"""The variable that tells ranks which recorded variables come from the user's shell."""
+
 VARIABLE_PREFIXES = (
     *job_env.variable_names("prefix"),
     "PBS_", "PMI_", "PMIX_", "OMPI_", "PRTE_", "MPIR_CVAR_", "MPICH_", "HYDRA_",
     "I_MPI_", "MPI4PY_", "UCX_", "FI_", "CUDA_", "CUPY_", "NCCL_", "OMP_", "MKL_",
     "OPENBLAS_", "HDF5_", "LOADEDMODULES", "LD_LIBRARY_PATH", "CXI_",
-    "ROCR_", "ROCM_", "HIP_", "HSA_", "RCCL_", "DSGD_BENCH_ALLREDUCE",
+    "ROCR_", "ROCM_", "HIP_", "HSA_", "RCCL_", "DSGD_BENCH_ALLREDUCE", INHERITED_NAMES,
 )  # fmt: skip
 """Name prefixes of the environment variables that are recorded."""
 

@@ -21,6 +21,7 @@ from dsgd_bench.batch.slurm import step
 from dsgd_bench.errors import ConfigError, LaunchError
 from dsgd_bench.host import environment, missing_mpi, provenance
 from dsgd_bench.host.environment import THREAD_VARIABLES, selects_libfabric
+from dsgd_bench.host.public_variables import select_communication_variables
 from dsgd_bench.spec.machine import UNSET, Machine
 
 MPIEXEC_NAMES = (
@@ -208,6 +209,8 @@ def launcher_environment(
     threads = dict.fromkeys(THREAD_VARIABLES, str(machine.threads_per_rank))
     encoding = {"PYTHONIOENCODING": "utf-8"}  # in which the ranks' output is read
     variables = {**defaults, **inherited, **threads, **encoding, **env}
+    tuning = select_communication_variables(inherited)
+    variables[provenance.INHERITED_NAMES] = ",".join(sorted(tuning))
     return {name: x for name, x in variables.items() if env.get(name) != UNSET}
 
 

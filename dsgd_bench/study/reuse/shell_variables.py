@@ -4,8 +4,11 @@ import os
 import re
 from collections.abc import Collection, Mapping
 
-from dsgd_bench.host import cma, provenance
-from dsgd_bench.host.public_variables import select_communication_variables
+from dsgd_bench.host import cma, environment, provenance
+from dsgd_bench.host.public_variables import (
+    TUNING_VARIABLES,
+    select_communication_variables,
+)
 from dsgd_bench.study.ranks import launch, rank_environment
 
 _WITHOUT_EFFECT = re.compile(
@@ -16,6 +19,7 @@ _WITHOUT_EFFECT = re.compile(
 _SET_FOR_RANKS = re.compile(
     r"OMPI_MCA_(mpi_oversubscribe|mpi_yield_when_idle|hwloc_|rmaps_|opal_abort|prte).*"
     r"|I_MPI_PIN_(?!DOMAIN).*|MPICH_GPU_SUPPORT_ENABLED|MPI4PY_RC_INITIALIZE"
+    r"|OMPI_MCA_PREFIXES|I_MPI_(BIND_WIN_ALLOCATE|INTERNAL_.*|RETURN_.*)"
     r"|.*_(JOB_KEY|VNI|PORT)"
 )
 """Variables that a launcher or a rank may add, so that the shell need not have them."""
@@ -45,15 +49,16 @@ def find_change(
     """
     before = select_communication_variables(recorded)
     now = select_communication_variables(provenance.recorded_variables(os.environ))
-    if "HYDRA_IFACE" in ignored or "-iface" in launcher:
-        ignored = {*ignored, _HYDRA_INTERFACE}
-    elif _HYDRA_INTERFACE in before and "HYDRA_IFACE" in os.environ:
+    is_overridden = "HYDRA_IFACE" in ignored or "-iface" in launcher
+    if _HYDRA_INTERFACE in before and "HYDRA_IFACE" in os.environ and not is_overridden:
         now.setdefault(_HYDRA_INTERFACE, os.environ["HYDRA_IFACE"])
     for name in sorted(before.keys() | now.keys()):
         if before.get(name) == now.get(name) or _WITHOUT_EFFECT.fullmatch(name):
             continue
         is_elsewhere = name in ignored or name.removeprefix("OMPI_MCA_") in launcher
         if is_elsewhere or provenance.SECRET_NAME.search(name):
+            continue
+        if name not in now and not _was_in_shell(name, recorded):
             continue
         # A rank of today's job has the defaults, and a shell does not.
         value = before.get(name, now.get(name))
@@ -66,3 +71,15 @@ def find_change(
             f"now {provenance.format_setting(name, now)}"
         )
     return ""
+
+
+def _was_in_shell(name: str, recorded: Mapping[str, str]) -> bool:
+    """Return whether a recorded variable was the user's, and not a launcher's addition.
+
+    Only the ranks that we launch know that. Otherwise, ranks compare all variables with
+    their own, and a shell only those that users commonly set.
+    """
+    if provenance.INHERITED_NAMES in recorded:
+        return name in recorded[provenance.INHERITED_NAMES].split(",")
+    is_common = name in TUNING_VARIABLES or name.startswith(("UCX_", "NCCL_", "RCCL_"))
+    return is_common or environment.is_rank()
