@@ -38,7 +38,7 @@ def the_warning_of_a_shared_gpu_names_rccl():
     with warnings_of_any_rank() as printed, torch.cuda.device(0):
         train_on("cuda", "allreduce", {})
     (line,) = printed
-    assert "slower than RCCL, because 2 ranks share a GPU, and RCCL needs" in line
+    assert "IPC instead of RCCL, because 2 ranks share a GPU, and RCCL needs" in line
 
 
 if __name__ == "__main__":
