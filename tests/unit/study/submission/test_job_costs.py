@@ -40,11 +40,11 @@ def test_every_maximum_counts_every_start(gpus, restarts, array, submit_folder, 
     assert f"0.095 node-hours estimated, {node_hours} at most" in out  # 114 s x 3
 
 
-@pytest.mark.parametrize("file", ["problems.txt", "problems-128.txt"])
-def test_the_gradient_times_are_the_measured_ones(file):
-    text = (ROOT / "results" / "gpu" / file).read_text()
-    ((batch, milliseconds),) = re.findall(r"FOM gradient_resnet20_(\d+) (\S+)", text)
-    seconds = gpu_estimate.FIXED_SECONDS + int(batch) * gpu_estimate.SECONDS_PER_IMAGE
+@pytest.mark.parametrize("batch", [32, 128])
+def test_the_gradient_times_are_the_measured_ones(batch):
+    text = (ROOT / "results" / "gpu" / "h200-rates.csv").read_text()
+    (milliseconds,) = re.findall(rf"ResNet-20 on {batch} images,([\d.]+),ms", text)
+    seconds = gpu_estimate.FIXED_SECONDS + batch * gpu_estimate.SECONDS_PER_IMAGE
     assert 1000 * seconds == pytest.approx(float(milliseconds), abs=1e-3)
 
 
