@@ -58,10 +58,17 @@ def test_the_core_contracts_hold_on_the_provider_chosen_for_srun(slurm):
     assert re.search(r"libfabric provider: (\S+)", output)[1] != "sockets"
 
 
+@pytest.mark.skipif(FAMILY != "mpich", reason="only the MPICH wheel gets a plugin")
+def test_a_plain_srun_starts_the_wheel_under_pmi2(slurm):
+    machine = slurm.machine(["srun", "-n", "{ranks}"])
+    study = slurm.write("tiny.toml", on_two_nodes())
+    job = slurm.submit(f"$PYTHON -m dsgd_bench run {study} --machine {machine}")
+    assert slurm.wait(job)["JobState"] == "COMPLETED", slurm.output(job)
+
+
 @pytest.mark.library
-@pytest.mark.parametrize("option", [[], ["--mpi=none"]], ids=["no-mpi", "mpi-none"])
-def test_srun_without_mpi_support_gives_a_clear_error(slurm, option):
-    machine = slurm.machine(["srun", *option, "-n", "{ranks}"])
+def test_srun_without_mpi_support_gives_a_clear_error(slurm):
+    machine = slurm.machine(["srun", "--mpi=none", "-n", "{ranks}"])
     study = slurm.write("tiny.toml", on_two_nodes())
     job = slurm.submit(f"$PYTHON -m dsgd_bench run {study} --machine {machine}")
     ended = slurm.wait(job)
