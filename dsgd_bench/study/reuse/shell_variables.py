@@ -76,8 +76,8 @@ def find_change(
 def _was_in_shell(name: str, recorded: Mapping[str, str]) -> bool:
     """Return whether a recorded variable was the user's, and not a launcher's addition.
 
-    Only the ranks that we launch know that. Otherwise, ranks compare all variables with
-    their own, and a shell only those that users commonly set.
+    Ranks that dsgd-bench launches record the inherited names. For other traces, every
+    variable counts inside an MPI job, and only common tuning variables outside one.
     """
     if provenance.INHERITED_NAMES in recorded:
         return name in recorded[provenance.INHERITED_NAMES].split(",")

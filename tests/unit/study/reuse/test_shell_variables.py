@@ -17,12 +17,14 @@ RECORDED = {"MPIR_CVAR_NEMESIS_TCP_NETWORK_IFACE": "eth0"}
     ("shell", "machine_keys", "launcher", "is_changed"),
     [
         ({"HYDRA_IFACE": "eth0"}, (), "mpiexec", False),
-        ({}, ("HYDRA_IFACE",), "mpiexec", False),
-        ({}, (), "mpiexec -iface eth0", False),
+        ({"HYDRA_IFACE": "ib0"}, ("HYDRA_IFACE",), "mpiexec", False),
+        ({"HYDRA_IFACE": "ib0"}, (), "mpiexec -iface eth0", False),
         ({"HYDRA_IFACE": "ib0"}, (), "mpiexec", True),
     ],
 )
-def test_hydras_interface(shell, machine_keys, launcher, is_changed, monkeypatch):
+def test_only_a_change_of_the_effective_interface_counts(
+    shell, machine_keys, launcher, is_changed, monkeypatch
+):
     monkeypatch.setattr(os, "environ", shell)
     change = shell_variables.find_change(RECORDED, machine_keys, launcher)
     assert bool(change) == is_changed
