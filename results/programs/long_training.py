@@ -6,10 +6,11 @@
 needs root, two idle cores and PyTorch. It resumes after an interruption. To measure
 again, delete build/long-training.
 
-The script's learning rate is tuned first, on one seed. The sweep then runs without any
-option, and the changes that it prints for each side are applied to the script. On three
-other seeds, each side's schedule is run to its end at the advised length, and at
-lengths a fifth apart, until two of them enclose the unchanged script's final loss.
+The script's learning rate is tuned first, on one seed. The script then offers its job,
+whose sweep runs without any option. The changes that the sweep prints for each side are
+applied to the script. On three other seeds, each side's schedule is run to its end at
+the advised length, and at lengths a fifth apart, until two of them enclose the
+unchanged script's final loss.
 """
 
 import json
@@ -17,6 +18,7 @@ import math
 import re
 import shutil
 import sys
+from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
@@ -38,7 +40,7 @@ TUNING_SEED, SEEDS = 100, (101, 102, 103)
 FIRST_RATE, WEIGHT_DECAY = 0.004, 0.01
 LENGTH_FACTOR, MAX_LENGTHS = 1.2, 5
 
-WORKLOAD = "long_training_runs.model:make"
+SCRIPT = Path(__file__).with_name("long_training_runs") / "script.py"
 UNCHANGED = Task(
     "plain DDP", "...  # step every batch of 16", FIRST_RATE, WEIGHT_DECAY, STEPS, 0
 )
@@ -81,6 +83,15 @@ def tune_script() -> Task:
         best = leader
 
 
+def sweep_script(script: Task) -> None:
+    """Offer the script's job, unless that is stored, and run or resume its sweep."""
+    if not (WORK / "job.py").exists():
+        copy = shutil.copy(SCRIPT, WORK / "train.py")  # an offer is saved beside it
+        arguments = copy, json.dumps(script), WORK_RUNS_FILE
+        run_on_hosts(WORK, *arguments, DSGD_BENCH_OFFER="job")
+    run_on_hosts(WORK, "-m", "dsgd_bench", "run", "sweep", "--workload", "job.py:make")
+
+
 def apply_changes(script: Task, name: str, code: str) -> Task:
     """Return the script with the printed code, and the factors of its comments."""
 
@@ -118,9 +129,8 @@ def read_advice(script: Task) -> tuple[list[Side], list[Task]]:
 
 
 def enclose_loss(task: Task, loss: float) -> None:
-    """Run the advised length, a fifth more, and others until two enclose a loss."""
+    """Run the advised length, and others until two enclose a loss."""
     is_reached = run_script(task).loss <= loss
-    run_script(task._replace(steps=round(task.steps * LENGTH_FACTOR)))
     for power in range(1, MAX_LENGTHS):
         steps = round(task.steps * LENGTH_FACTOR ** (-power if is_reached else power))
         if (run_script(task._replace(steps=steps)).loss <= loss) != is_reached:
@@ -161,6 +171,13 @@ def format_speedups(slower: str, faster: str) -> str:
     return f"**{median(ratios):.2f}** ({by_seed})"
 
 
+def format_advised_seconds(side: Side) -> str:
+    """Return the median duration of the whole schedule that the sweep advised."""
+    runs = read_records(RUNS_FILE, Run)
+    advised = [run for run in runs if (run.name, run.steps) == (side.name, side.steps)]
+    return f"{median(run.seconds for run in advised):.0f}"
+
+
 def long_training_table() -> str:
     """Return the script's times and speedups, beside the sweep's speedups."""
     baseline, rival = read_records(SWEEP_FILE, Side)
@@ -176,6 +193,7 @@ def long_training_table() -> str:
         ("seconds to the script's loss", *seconds),
         ("steps to that loss", *lengths),
         ("steps that the sweep advised", "", f"{baseline.steps:,}", f"{rival.steps:,}"),
+        ("seconds of these steps", "", *map(format_advised_seconds, (baseline, rival))),
         ("speedup over plain DDP", "", *over_plain),
         ("the same in the sweep", "", *in_sweep),
         ("speedup over the best all-reduce", "", "", format_speedups(*names[1:])),
@@ -193,7 +211,7 @@ def main() -> None:
     with emulate_hosts("none"):  # the links change no loss of DDP
         script = tune_script()
     with emulate_hosts(BANDWIDTH):
-        run_on_hosts(WORK, "-m", "dsgd_bench", "run", "sweep", "--workload", WORKLOAD)
+        sweep_script(script)
         sides, tasks = read_advice(script)
         for seed in SEEDS:
             loss = run_script(script._replace(seed=seed)).loss

@@ -28,7 +28,6 @@ from typing import Any
 import accuracy
 import any_hosts
 import calibration
-import cluster_sweep
 import end_to_end
 import failures
 import finetune
@@ -60,7 +59,6 @@ TABLES = [
     for each in (
         any_hosts,
         calibration,
-        cluster_sweep,
         end_to_end,
         failures,
         finetune,

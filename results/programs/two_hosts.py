@@ -40,7 +40,7 @@ def emulate_hosts(bandwidth: str) -> Iterator[None]:
         subprocess.run([HOSTS_SCRIPT, "down"], check=True)
 
 
-def run_on_hosts(folder: Path, *arguments: str | Path) -> None:
+def run_on_hosts(folder: Path, *arguments: str | Path, **variables: str) -> None:
     """Run Python in a folder on each host, bound to a core that no other host uses."""
     cpus = {placement.core_of(cpu): cpu for cpu in sorted(placement.allowed_cpus())}
     if len(cpus) < RANKS:
@@ -49,7 +49,9 @@ def run_on_hosts(folder: Path, *arguments: str | Path) -> None:
     for cpu in list(cpus.values())[:RANKS]:
         ranks += ":", "-n", "1", "taskset", "-c", str(cpu), sys.executable, *arguments
     command = [HOSTS_SCRIPT, "run", "ctl", "mpiexec", *ranks[1:]]
-    process = subprocess.run(command, cwd=folder, check=False)
+    process = subprocess.run(
+        command, cwd=folder, env=os.environ | variables, check=False
+    )
     if process.returncode != TARGET_MISSED:
         process.check_returncode()
 

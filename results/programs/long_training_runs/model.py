@@ -1,13 +1,11 @@
-"""A small language model of characters, and the workload that describes it."""
+"""A small language model of characters, and its data."""
 
 import torch
 from loss_runs.models import CHARACTERS, CONTEXT, WIDTH, Block, load_passages
 from torch import Tensor, nn
 from torch.utils.data import TensorDataset
 
-from dsgd_bench.pytorch import Workload
-
-LAYERS, BATCH, VALIDATION_PASSAGES = 4, 16, 8192
+LAYERS, VALIDATION_PASSAGES = 4, 8192
 
 
 class LanguageModel(nn.Module):  # type: ignore[misc]
@@ -37,18 +35,4 @@ def load_data() -> tuple[TensorDataset, TensorDataset]:
     return (
         TensorDataset(train[:, :-1], train[:, 1:]),
         TensorDataset(held_out[:, :-1], held_out[:, 1:]),
-    )
-
-
-def make() -> Workload:
-    """Return the workload for the sweep."""
-    train, validation = load_data()
-    return Workload(
-        model=LanguageModel(),
-        train=train,
-        validation=validation,
-        loss=compute_loss,
-        optimizer="adamw",
-        batch=BATCH,
-        evaluation_batch=256,
     )

@@ -1,6 +1,7 @@
 """One rank of an ordinary DDP script with AdamW and a cosine schedule.
 
 The printed changes are pasted around its loop. Without any, it is plain DDP.
+With ``DSGD_BENCH_OFFER``, it saves its job for the sweep instead.
 """
 
 import json
@@ -19,7 +20,7 @@ from loss_runs.script import gather
 from pasted_lines import PastedLines
 from torch.utils.data import DataLoader, DistributedSampler
 
-from dsgd_bench.pytorch import init_process_group
+from dsgd_bench.pytorch import Workload, init_process_group
 from long_training_runs.model import LanguageModel, compute_loss, load_data
 from long_training_runs.tasks import Run, Task
 
@@ -70,6 +71,16 @@ class Script:
 
     def run(self) -> Run:
         """Return the slower rank's time with the set-up, and the higher final loss."""
+        Workload(
+            self.model,
+            self.data,
+            self.validation,
+            loss=compute_loss,
+            optimizer=self.optimizer,
+            batch=self.lines.micro_batch,
+            evaluation_batch=256,
+            steps=self.task.steps,
+        ).offer()
         dist.barrier()
         start = time.monotonic()
         self.lines.execute(self.train, self.model, self.optimizer, self.data)
