@@ -282,6 +282,6 @@ def describe_host_arithmetic(columns: Sequence[Column]) -> str:
     if not shares:
         return ""
     return (
-        f"With large messages, arithmetic on the host takes up to"
+        "Arithmetic on the padded messages takes the host up to"
         f" {format_percent(max(shares))} % of the time, which may change the order."
     )
