@@ -12,6 +12,9 @@ from dsgd_bench.spec.network import PCIE_STAGING, PRESETS
 
 BANDWIDTH, LATENCY = "network.inter_node.bandwidth", "network.inter_node.latency"
 
+TRANSPORT = "network.staging.transport"
+"""The key that the answer gives in words, as the path between the GPUs."""
+
 TRAFFIC_KEYS = (
     "inter_node",
     "intra_node",
@@ -76,7 +79,7 @@ def _list_changed_keys(settings: Mapping[str, Any], preset: str) -> list[str]:
     changed = []
     for key, value in settings.items():
         table, *path = key.split(".")
-        if table != "network" or path[0] not in TRAFFIC_KEYS:
+        if table != "network" or path[0] not in TRAFFIC_KEYS or key == TRANSPORT:
             continue
         default: Any = PRESETS[preset]
         for part in path:

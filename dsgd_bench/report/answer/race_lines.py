@@ -6,7 +6,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import PlainGain, Result
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
-from dsgd_bench.io.phrases import format_roughly, join_names, pluralize
+from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer import names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.training_factors import choose_margin
@@ -103,10 +103,11 @@ def describe_plain_gain(result: Result) -> str:
     after = before / gain.speedup
     text += (
         f" Your training of {job.steps:,} steps would take about"
-        f" {format_roughly(after)} instead of {format_roughly(before)}"
+        f" {format_duration(after)} instead of {format_duration(before, like=after)}"
     )
     if (margin := choose_margin(gain.best, gain.plain)) > 1:
-        text += f", or {format_roughly(margin * after)} with the advised safety margin"
+        advised = format_duration(margin * after, like=after)
+        text += f", or {advised} with the advised safety margin"
     return f"{text}."
 
 

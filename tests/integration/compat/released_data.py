@@ -49,7 +49,7 @@ TRACE_FORMATS = {
     "trace-18": 18,
     "trace-19": 19,
 }
-WITH_CURRENT_DEFAULTS = {"trace-19", "snapshot-10"}
+WITH_CURRENT_DEFAULTS = {"trace-19", "snapshot-10", "job-0.15.0"}
 """The fixtures whose study files were recorded after 0.14.0."""
 
 CHECKPOINT_FORMATS = {

@@ -4,7 +4,7 @@ import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.report.answer.network import describe_network
-from dsgd_bench.spec.network import PRESETS
+from dsgd_bench.spec.network import PCIE_STAGING, PRESETS
 
 LATENCY = "25 \N{MICRO SIGN}s latency"
 
@@ -31,3 +31,9 @@ def test_an_unchanged_preset_keeps_its_name(name):
 )
 def test_a_changed_network_is_described_by_its_values(changes, text):
     assert describe(preset="ethernet-10", **changes) == text
+
+
+def test_the_path_between_gpus_does_not_change_the_network():
+    staging = {"bandwidth": PCIE_STAGING.bandwidth, "host_rate": PCIE_STAGING.host_rate}
+    text = describe(preset="ethernet-10", staging=staging | {"transport": "gpu-aware"})
+    assert text.startswith("ethernet-10 (")

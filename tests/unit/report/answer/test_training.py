@@ -144,8 +144,8 @@ def test_the_advice_is_in_the_units_of_the_job():
     assert "rate by 0.565, from 0.001 to 0.000565." in code
     assert "Train for 3,240 steps instead of 3,600: multiply" in code
     assert "times your samples" not in code
-    durations = "about 3.4 h instead of 10.0 h, or 4.0 h with the advised safety margin"
-    assert f"3,600 steps would take {durations}." in verdict.sentence
+    durations = "3.37 h instead of 10.0 h, or 4.04 h with the advised safety margin"
+    assert f"3,600 steps would take about {durations}." in verdict.sentence
 
 
 @pytest.mark.parametrize(("steps", "advised"), [(400, 432), (1000, 900)])

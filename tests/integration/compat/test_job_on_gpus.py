@@ -1,0 +1,38 @@
+"""A stored race of a user's job on GPUs keeps its result and its advice."""
+
+import json
+
+import pytest
+
+import dsgd_bench as db
+from dsgd_bench.config.identity import trial_id
+from dsgd_bench.report import read_report
+from dsgd_bench.study.submission import job_snapshot
+from tests.integration.compat.job_on_gpus import FOLDER, QUEUE
+from tests.integration.compat.released_data import unpack
+from tests.integration.compat.test_raced_study import check_result
+
+
+@pytest.fixture(autouse=True)
+def stored(tmp_path, monkeypatch, no_figures):
+    monkeypatch.chdir(unpack("job-0.15.0", tmp_path))
+
+
+def test_the_folder_has_the_stored_result():
+    (study,) = json.loads((FOLDER / "summary.json").read_text())["studies"]
+    check_result(db.load(FOLDER).verdicts, study["winners"][0]["result"])
+
+
+def test_the_answer_has_the_values_of_the_job_and_the_path_between_its_gpus():
+    (study,) = read_report(FOLDER).studies
+    notes = " ".join(note.text for note in study.overview.notes)
+    assert "from 0.02 to 0.032" in notes
+    assert "for 532 steps instead of 500" in notes
+    assert "GPU-aware MPI for SGP" in notes
+
+
+def test_the_queued_job_has_its_trials():
+    (job,) = QUEUE.glob("jobs/0*")
+    study = job_snapshot.read(job / "sweep.toml", job / "trials.txt")
+    listed = [line.split()[0] for line in (job / "trials.txt").read_text().splitlines()]
+    assert list(map(trial_id, study.trials)) == listed != []
