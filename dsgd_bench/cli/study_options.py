@@ -404,7 +404,7 @@ def add_model_options(
         type=_format_target_steps,
         metavar="N",
         help="set the target to the loss that all-reduce reaches after N steps "
-        "(default: 160, or 1,600 for a workload on more than 8 ranks)",
+        "(default: 160; more for a workload with a small step, or on over 8 ranks)",
     )
     _show_first(command)
 

@@ -42,6 +42,11 @@ from dsgd_bench.sweep.forms import group_by
 SAMPLE = 2048
 """The evaluated samples. With fewer, runs on a plateau miss the target by chance."""
 
+MIN_TARGET_BATCHES, MAX_TARGET_SHARE = 1280, 0.2
+"""The batches of all ranks before a workload's default target, unless they exceed that
+share of its training. An earlier target misjudges accumulation, whose few steps are
+slow at the start of a training, and so favors the rivals."""
+
 SNAPSHOTS = 25
 """The intervals of a pilot's loss curves."""
 
@@ -133,16 +138,21 @@ def _with_ddp(experiment: Experiment, study: Study) -> Experiment:
 
 
 def _choose_target_steps(study: Study) -> int:
-    """Return the written steps, those for a workload on many ranks, or else 0."""
-    if written := tuned.tune_options(study.tables).target_steps:
-        return written
-    is_large = any(
-        trial.problem.kind == "torch" and trial.mpi_ranks > resolve.MAX_EARLY_RANKS
-        for trial in study.trials
-    )
+    """Return the written steps, those that a workload's size needs, or else 0."""
+    options = tuned.tune_options(study.tables)
+    workloads = [trial for trial in study.trials if trial.problem.kind == "torch"]
     keys = resolve.TARGET, resolve.BUDGET
     is_open = all(resolve.is_open(study.tables, key) for key in keys)
-    return resolve.LATE_TARGET_STEPS if is_large and is_open else 0
+    if options.target_steps or not (options.pilot and workloads and is_open):
+        return options.target_steps
+    if any(trial.mpi_ranks > resolve.MAX_EARLY_RANKS for trial in workloads):
+        return resolve.LATE_TARGET_STEPS
+    example = min(workloads, key=_rank_example)
+    steps = math.ceil(MIN_TARGET_BATCHES / _count_reference_batches(example, study))
+    if steps > resolve.TARGET_STEPS:
+        job = extras_of(problem_cache.outline_problem(example)).workload_settings
+        steps = min(steps, round(MAX_TARGET_SHARE * job.steps) or steps)
+    return steps if steps > resolve.TARGET_STEPS else 0
 
 
 def _writes_schedule(study: Study) -> bool:
@@ -200,19 +210,29 @@ def _rank_example(trial: Trial) -> tuple[int, int, float, list[float], str]:
     return *size, trial.optimizer.lr, ease, trial_id(trial)
 
 
+def _find_reference_size(study: Study) -> int:
+    size = study.tables["study"]["reference_ranks"]
+    if size == LARGEST:
+        size = [trial.mpi_ranks for trial in study.trials]
+    return int(np.max(size))
+
+
+def _count_reference_batches(example: Trial, study: Study) -> int:
+    """Return the batches in one step on ``study.reference_ranks``."""
+    accumulation = example.compute.accumulation
+    if own_batch.ACCUMULATION in example.algorithm.settings:
+        accumulation = forms.find_job_accumulation(study.tables)
+    return _find_reference_size(study) * accumulation
+
+
 def _build_reference(example: Trial, study: Study, target_steps: int) -> Trial:
     """Return all-reduce with the global batch of ``study.reference_ranks``.
 
     Its steps depend on nothing else, so one rank accumulates all batches unless further
     ranks would compute them sooner.
     """
-    size = study.tables["study"]["reference_ranks"]
-    if size == LARGEST:
-        size = [trial.mpi_ranks for trial in study.trials]
-    size = int(np.max(size))
-    batches = size * example.compute.accumulation
-    if own_batch.ACCUMULATION in example.algorithm.settings:
-        batches = size * forms.find_job_accumulation(study.tables)
+    size = _find_reference_size(study)
+    batches = _count_reference_batches(example, study)
     ranks, own = 1, example.compute
     if own.mode == "measured" and not example.network:
         most = study.pilot_ranks or max(trial.mpi_ranks for trial in study.trials)

@@ -6,7 +6,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.study import experiments, optimizer_fit
+from dsgd_bench.study import experiments, job_fit, optimizer_fit
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -68,6 +68,28 @@ def test_the_search_starts_at_the_rate_of_an_optimizer_instance():
     optimizer = reference.trial.optimizer
     assert (optimizer.kind, optimizer.lr) == ("workload", 0.03)
     assert optimizer.family == "adamw"
+
+
+@pytest.mark.parametrize(
+    ("fields", "changes", "batches"),
+    [
+        ("", {}, 160 * 8),
+        ("ranks=2", {}, 640 * 2),
+        ("ranks=2, steps=4800", {}, 640 * 2),
+        ("ranks=2, accumulation=2", {}, 320 * 4),
+        ("ranks=2, accumulation=8", {}, 160 * 16),
+        ("ranks=2, steps=2000", {}, 400 * 2),
+        ("ranks=2, steps=300", {}, 160 * 2),
+        ("", {"optimizer.lr": 0.1}, 640 * 2),
+        ("ranks=2", {"tune.target_steps": 20}, 20 * 2),
+    ],
+)
+def test_a_small_step_gets_a_later_target(fields, changes, batches):
+    study = job_fit.with_reference_ranks(read_sweep(fields, changes))
+    experiment = experiments.read_experiment(optimizer_fit.with_families(study))
+    (reference,) = experiment.references
+    step = reference.trial.ranks * reference.trial.compute.accumulation
+    assert (experiment.target_steps or 160) * step == batches
 
 
 @pytest.mark.parametrize(
