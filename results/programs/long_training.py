@@ -1,4 +1,4 @@
-"""The race's advice in a DDP script that trains more than ten times as long.
+"""The race's advice in a DDP script that trains several times as long.
 
     dsgd-bench data fetch foldoc
     python results/programs/long_training.py
@@ -31,7 +31,7 @@ BANDWIDTH = "120mbit"
 """The rate at which the model's 120,768 floats take four gradients of 8 ms."""
 
 STEPS = 4800
-LENGTH_RATIO = 10
+LENGTH_RATIO = 5
 """The least ratio of the script's `STEPS` to those of plain DDP in the race."""
 
 TUNING_SEED, SEEDS = 100, (101, 102, 103)
