@@ -12,6 +12,7 @@ from mpi4py import MPI
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.arrays.gpu_platforms import ROCM
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.fabric.mpi import job_cache
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from tests.support.gpu import mock_gpu
 
@@ -124,8 +125,9 @@ def test_only_algorithms_that_accumulate_need_peer_atomics(
     from dsgd_bench.fabric.gpu import ipc_self_test
 
     monkeypatch.setattr(ipc_self_test, "accumulate", lambda *_: None)  # loses them all
-    assert set(map(choose_windows, ["adpsgd", "dasgd", "osgp"])) == {"ipc"}
-    assert choose_windows("adpsgd-delta") == "staged"
+    with job_cache.keep_setup(fabric):  # as in a job of several trials
+        assert set(map(choose_windows, ["adpsgd", "dasgd", "osgp"])) == {"ipc"}
+        assert choose_windows("adpsgd-delta") == "staged"
     monkeypatch.setattr(ipc_self_test, "axpy", lambda *_: None)
     assert choose_windows("adpsgd") == "staged"
 
@@ -252,3 +254,35 @@ def test_a_helper_has_its_own_stream_and_sees_earlier_work(gpu_fabric_factory, f
     helper.close()
     assert events[0] is not threading.current_thread()
     assert (events[-1], x.get().tolist()) == ([1, 1], [2, 2])
+
+
+def test_a_flush_completes_a_put_for_its_target(gpu_fabric_factory, fabric):
+    device = gpu_fabric_factory(fabric, mock_gpu.Gpu(), "ipc")
+    x = device.gpu.put(np.full(5, fabric.rank + 1.0))
+    window, target = device.vectors(5, x), (fabric.rank + 1) % fabric.size
+    window.put(x, target, slice(0, 5))
+    window.flush(target)
+    fabric.barrier()  # the device's own barrier might synchronize the stream
+    received = window.local.values.tolist()
+    fabric.barrier()
+    window.free()
+    device.close()
+    assert received == [(fabric.rank - 1) % fabric.size + 1.0] * 5
+
+
+@pytest.mark.usefixtures("gpu_fabric_factory")
+def test_wrong_data_on_one_rank_fails_the_test_of_gpu_aware_mpi(fabric, monkeypatch):
+    from dsgd_bench.fabric.gpu import gpu_aware_self_test as module
+
+    exchange = module.GpuAwareSelfTest._exchange
+
+    def damage(test, device, sent, received, shift):
+        exchange(test, device, sent, received, shift)
+        if fabric.rank == 0:
+            received[...] = -1
+
+    monkeypatch.setattr(module, "LENGTHS", (1, 11))
+    monkeypatch.setattr(module.GpuAwareSelfTest, "_exchange", damage)
+    mock_gpu.make_gpu_aware(fabric)
+    test = module.GpuAwareSelfTest(fabric, mock_gpu.Gpu())
+    assert test.test_messages() == module.WRONG_DATA

@@ -70,6 +70,15 @@ def test_the_search_starts_at_the_rate_of_an_optimizer_instance():
     assert optimizer.family == "adamw"
 
 
+@pytest.mark.parametrize("scheduler", ["OneCycleLR(x, 0.03, 100)", "LinearLR(x)"])
+def test_the_search_starts_at_the_peak_rate_of_a_scheduler(scheduler):
+    scheduler = scheduler.replace("x", "torch.optim.AdamW(model.parameters(), 0.03)")
+    study = read_sweep(f"optimizer=torch.optim.lr_scheduler.{scheduler}.optimizer")
+    study = optimizer_fit.with_families(study)
+    (reference,) = experiments.read_experiment(study).references
+    assert reference.trial.optimizer.lr == pytest.approx(0.03)
+
+
 @pytest.mark.parametrize(
     ("fields", "changes", "batches"),
     [

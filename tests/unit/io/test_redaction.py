@@ -38,6 +38,7 @@ def test_redacting_a_message_twice_changes_nothing():
         *({name: "x1y2"} for name in ("wandb_key", "key", "HF_TOKEN", "apiKey")),
         *({name: "x1y2"} for name in ("password_db", "aws_access_key_id", "token2")),
         {"password": 123456},
+        {"api_keys": ["x1y2", "z3"]},
         {"auth": {"user": "ada", "value": "x1y2"}},
         {"headers": {"Authorization": "x1y2"}},
         {"headers": ["Authorization: Bearer x1y2"]},

@@ -5,12 +5,14 @@ from pathlib import Path
 import pytest
 
 from dsgd_bench.cli import dispatch
-from dsgd_bench.config import read_machine, shipped
+from dsgd_bench.config import read_machine, read_study, shipped
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
+from dsgd_bench.spec.request import Request
+from dsgd_bench.study.resolution import resolve
 from tests.support.processes.fake_slurm import install_fake_slurm
-from tests.support.studies.command_requests import resolve_command
+from tests.support.studies.command_requests import parse_request, resolve_command
 
 MACHINE = """\
 links.bandwidth = 1e7
@@ -93,6 +95,25 @@ def test_ranks_only_selects_among_given_sizes_or_listed_trials(option):
     Path("listed.txt").write_text(trial_id(list_trials(f"plan {SMOKE}")[0]))
     with pytest.raises(ConfigError, match="no trial on 3 ranks"):
         list_trials(f"plan {SMOKE} {option} --ranks 3")
+
+
+@pytest.mark.parametrize(
+    ("option", "is_part"), [("", False), ("--ranks 4", True), ("--nodes 2", True)]
+)
+def test_named_sizes_add_to_those_of_the_folder(option, is_part):
+    assert parse_request(*f"simulate {SMOKE} {option}".split()).is_part == is_part
+
+
+def test_a_job_has_a_rank_for_each_gpu():
+    line = f"plan {SMOKE} --machine cluster.toml --gpus-per-node 4"
+    slurm = resolve_command(*line.split()).site.machine.slurm
+    assert (slurm.gpus_per_node, slurm.ranks_per_node) == (4, 4)
+
+
+def test_changes_apply_to_a_study_that_has_been_read():
+    study = read_study("smoke", {"algorithm.kind": "sgp"})
+    request = Request(command="plan", study=study, changes=("problem.batch=7",))
+    assert {trial.problem.batch for trial in resolve(request).study.trials} == {7}
 
 
 @pytest.mark.parametrize("command", ["plan", "simulate", "tune"])
