@@ -24,6 +24,10 @@ SHAPES = (20, 24), (20,), (10, 3, 3), (8, 8)
 
 RANK, STEPS, LR = 4, 7, 0.1
 
+KEPT_GROUPS = []
+"""The hook's callbacks refer to their group, and a thread of Gloo frees them after the
+step has returned. With the last reference, that thread would join itself and abort."""
+
 
 class Weights(torch.nn.Module):
     """A model whose gradient is its input."""
@@ -45,6 +49,7 @@ def process_group():
     distributed = torch.distributed
     store = distributed.HashStore()
     distributed.init_process_group("gloo", store=store, rank=0, world_size=1)
+    KEPT_GROUPS.append(distributed.group.WORLD)
     yield
     distributed.destroy_process_group()
 
