@@ -10,7 +10,8 @@ The script's learning rate is tuned first, on one seed. The script then offers i
 whose sweep runs without any option. The changes that the sweep prints for each side are
 applied to the script. On three other seeds, each side's schedule is run to its end at
 the advised length, and at lengths a fifth apart, until two of them enclose the
-unchanged script's final loss.
+unchanged script's final loss. So is all-reduce with a larger batch, which tends to gain
+more in a long training than in the race.
 """
 
 import json
@@ -27,10 +28,15 @@ from loss_runs.records import append_records, read_records
 from result_files import DATA, ROOT, markdown
 from two_hosts import emulate_hosts, join_comments, read_sides, run_on_hosts
 
-BANDWIDTH = "120mbit"
-"""The rate at which the model's 120,768 floats take four gradients of 8 ms."""
+from dsgd_bench.algorithms import BASELINE
+from dsgd_bench.config.training_call import format_ddp_changes
+from dsgd_bench.spec import communication
+from dsgd_bench.spec.trial import AlgorithmSpec
 
-STEPS = 4800
+BANDWIDTH = "120mbit"
+"""The rate at which the model's 120,768 floats take 32 ms."""
+
+STEPS, BATCH = 4800, 16
 LENGTH_RATIO = 5
 """The least ratio of the script's `STEPS` to those of plain DDP in the race."""
 
@@ -40,9 +46,11 @@ TUNING_SEED, SEEDS = 100, (101, 102, 103)
 FIRST_RATE, WEIGHT_DECAY = 0.004, 0.01
 LENGTH_FACTOR, MAX_LENGTHS = 1.2, 5
 
+LARGE_BATCH_NAME, ACCUMULATION = "all-reduce, 4 batches", 4
+
 SCRIPT = Path(__file__).with_name("long_training_runs") / "script.py"
 UNCHANGED = Task(
-    "plain DDP", "...  # step every batch of 16", FIRST_RATE, WEIGHT_DECAY, STEPS, 0
+    "plain DDP", f"...  # every batch of {BATCH}", FIRST_RATE, WEIGHT_DECAY, STEPS, 0
 )
 
 WORK = ROOT / "build" / "long-training"
@@ -128,6 +136,19 @@ def read_advice(script: Task) -> tuple[list[Side], list[Task]]:
     return sides, tasks
 
 
+def enlarge_batch(script: Task) -> Task:
+    """Return the script with 16-bit messages, accumulation and square-root scaling."""
+    form = AlgorithmSpec(BASELINE, {communication.KEY: "bfloat16"})
+    lines = format_ddp_changes(form, BATCH, ACCUMULATION)
+    return script._replace(
+        name=LARGE_BATCH_NAME,
+        code="\n".join(lines),
+        rate=script.rate * math.sqrt(ACCUMULATION),
+        decay=script.decay * math.sqrt(ACCUMULATION),
+        steps=round(script.steps / ACCUMULATION * LENGTH_FACTOR),
+    )
+
+
 def enclose_loss(task: Task, loss: float) -> None:
     """Run the advised length, and others until two enclose a loss."""
     is_reached = run_script(task).loss <= loss
@@ -181,23 +202,24 @@ def format_advised_seconds(side: Side) -> str:
 def long_training_table() -> str:
     """Return the script's times and speedups, beside the sweep's speedups."""
     baseline, rival = read_records(SWEEP_FILE, Side)
-    names = UNCHANGED.name, baseline.name, rival.name
+    names = UNCHANGED.name, baseline.name, rival.name, LARGE_BATCH_NAME
     seconds, lengths = [], []
     for name in names:
         crossings = list_crossings(name)
         seconds.append(f"{median(seconds for seconds, _ in crossings):.0f}")
         lengths.append(f"{median(steps for _, steps in crossings):,.0f}")
     over_plain = [format_speedups(UNCHANGED.name, name) for name in names[1:]]
-    in_sweep = [f"{side.over_plain:.2f}" for side in (baseline, rival)]
+    over_baseline = [format_speedups(baseline.name, name) for name in names[2:]]
+    sides = baseline, rival
     rows = [
         ("seconds to the script's loss", *seconds),
         ("steps to that loss", *lengths),
-        ("steps that the sweep advised", "", f"{baseline.steps:,}", f"{rival.steps:,}"),
-        ("seconds of these steps", "", *map(format_advised_seconds, (baseline, rival))),
+        ("steps that the sweep advised", "", *(f"{x.steps:,}" for x in sides), ""),
+        ("seconds of these steps", "", *map(format_advised_seconds, sides), ""),
         ("speedup over plain DDP", "", *over_plain),
-        ("the same in the sweep", "", *in_sweep),
-        ("speedup over the best all-reduce", "", "", format_speedups(*names[1:])),
-        ("the same in the sweep", "", "", f"{rival.over_all_reduce:.2f}"),
+        ("the same in the sweep", "", *(f"{x.over_plain:.2f}" for x in sides), ""),
+        ("speedup over the advised all-reduce", "", "", *over_baseline),
+        ("the same in the sweep", "", "", f"{rival.over_all_reduce:.2f}", ""),
     ]
     return markdown(("", *names), rows)
 
@@ -215,7 +237,7 @@ def main() -> None:
         sides, tasks = read_advice(script)
         for seed in SEEDS:
             loss = run_script(script._replace(seed=seed)).loss
-            for task in tasks:
+            for task in *tasks, enlarge_batch(script):
                 enclose_loss(task._replace(seed=seed), loss)
     SWEEP_FILE.unlink(missing_ok=True)
     append_records(SWEEP_FILE, sides)
