@@ -54,10 +54,12 @@ def _describe_results(columns: Sequence[Column]) -> list[str]:
 def _describe_undecided(
     ahead: Sequence[Column], columns: Sequence[Column]
 ) -> list[str]:
-    leads = [
-        f"{subject} leads{_describe_lead(own)}{_locate(own, columns)}"
-        for subject, own in _group_by_leader(ahead).items()
-    ]
+    leads = []
+    for subject, own in _group_by_leader(ahead).items():
+        verb = "leads"
+        if _are_raced(own) and own[0].verdict.result.rival_leads:
+            verb = f"leads {_name_best(own)}"  # the first sentence is about plain DDP
+        leads.append(f"{subject} {verb}{_describe_lead(own)}{_locate(own, columns)}")
     if not leads:
         return []
     handicap, *others = {column.verdict.result.handicap for column in ahead}

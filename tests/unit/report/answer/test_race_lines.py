@@ -162,6 +162,13 @@ def test_an_undecided_lead_over_plain_ddp_advises_it_everywhere():
     assert answer(*rows).results[0].settings.startswith("bucketed all-reduce")
 
 
+def test_an_undecided_lead_names_its_baseline_after_the_gain_over_plain_ddp():
+    lead = answer(*make_race(10.0, 30.0, 14.0, 25.0)).lead
+    assert lead.endswith(
+        "SGP leads the best all-reduce by a factor of 1.3, but that is undecided."
+    )
+
+
 def test_plain_ddp_can_be_the_best_choice():
     rows = (
         race_runs("allreduce-bucketed", "leader", *BASELINE, is_plain_ddp=True),
