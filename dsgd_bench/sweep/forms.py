@@ -114,8 +114,15 @@ def identify_family(trial: Trial) -> str:
 
 
 def sort_by_time(forms: Iterable[Form]) -> list[Form]:
-    """Return the forms, the fastest first; of those that miss, the least stale."""
-    return sorted(forms, key=lambda form: (form.seconds, -form.accumulation, form.pace))
+    """Return the forms, the fastest first; of those that miss, the least stale.
+
+    The guessed times of an estimate can tie. Plain DDP then comes last, so that the
+    estimate counts the runs of a separate leader, whatever the order of the trial ids.
+    """
+    return sorted(
+        forms,
+        key=lambda x: (x.seconds, -x.accumulation, x.pace, x.trial.cell.is_plain_ddp),
+    )
 
 
 def group_by(
