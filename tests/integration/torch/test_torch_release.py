@@ -58,6 +58,7 @@ def test_every_form_of_the_benchmark_gives_back_all(device, transport, tmp_path)
     changes = f"compute.device={device}", "study.repeats=1", "study.budget.steps=3"
     changes += ("benchmark.round_seconds=1000", "slowdown.kind=none,constant")
     command = "run", "standard", f"--workload={workload}:make", "--batch=4"
+    command += ("--precision=float32",)
     command += ("--results", tmp_path, "--machine", machine, *as_options(changes))
     module = f"{PROGRAMS}.trial_release"
     run_module(2, module, tmp_path, *command, on_gpus=device == "cuda")

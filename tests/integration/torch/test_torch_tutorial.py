@@ -26,7 +26,7 @@ WITHOUT_PILOT = (
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("run", WITHOUT_PILOT), ("simulate", ())],
+    [("run", WITHOUT_PILOT), ("simulate", ("--target-steps=160",))],
     ids=["run", "simulate"],
 )
 def test_the_sweep_of_the_workload_has_a_winner(name, options, dsgd_bench, tmp_path):
