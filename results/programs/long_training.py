@@ -36,7 +36,8 @@ from dsgd_bench.spec.trial import AlgorithmSpec
 BANDWIDTH = "120mbit"
 """The rate at which the model's 120,768 floats take 32 ms."""
 
-STEPS, BATCH = 4800, 16
+STEPS = 4800
+BATCH = 16
 LENGTH_RATIO = 5
 """The least ratio of the script's `STEPS` to those of plain DDP in the race."""
 
