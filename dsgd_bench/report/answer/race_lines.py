@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import PlainGain, Result
+from dsgd_bench.analysis.decision.safety_margin import choose_margin
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer import names
 from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.answer.training_factors import choose_margin
 from dsgd_bench.report.tables.numbers import format_duration, format_range
 from dsgd_bench.spec.cell import MISS_FACTOR
 
@@ -59,6 +59,29 @@ def describe_best_choice(columns: Sequence[Column]) -> list[str]:
         place = names.name_conditions(level, columns)
         sentences.append(f"No choice is clearly faster than {PLAIN_DDP}{place}.")
     return sentences + _describe_obstacles(columns)
+
+
+def describe_marginal_rivals(columns: Sequence[Column]) -> list[str]:
+    """Return why rivals that were faster than plain DDP are not advised."""
+    places: dict[str, list[Column]] = {}
+    for column in columns:
+        if sentence := explain_marginal_rival(column.verdict.result):
+            places.setdefault(sentence, []).append(column)
+    return [
+        f"{sentence}{names.name_conditions(own, columns)}."
+        for sentence, own in places.items()
+    ]
+
+
+def explain_marginal_rival(result: Result) -> str:
+    """Return why `Result.marginal_rival` is not advised, without a full stop."""
+    if not (result.marginal_rival and result.plain):
+        return ""
+    margin = choose_margin(result.marginal_rival, result.plain.plain)
+    return (
+        f"With the {100 * (margin - 1):.0f} % more steps that we advise for safety,"
+        f" {result.marginal_rival.name} would not beat {PLAIN_DDP}"
+    )
 
 
 def _describe_obstacles(columns: Sequence[Column]) -> list[str]:

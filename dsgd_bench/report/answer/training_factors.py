@@ -11,6 +11,7 @@ from statistics import geometric_mean
 from dsgd_bench.algorithms import BASELINE, OVERLAPPED_BASELINE
 from dsgd_bench.analysis.aggregation import pair_by_repeat
 from dsgd_bench.analysis.comparison import ConfigSummary
+from dsgd_bench.analysis.decision.safety_margin import choose_margin
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
 from dsgd_bench.config.learning_rate import scaling_rule
@@ -20,13 +21,6 @@ from dsgd_bench.spec.own_batch import ACCUMULATION
 
 NEGLIGIBLE = 0.05
 """The distance from 1 below which a factor is not worth a change."""
-
-LONG_MARGIN, SHORT_MARGIN = 1.2, 1.44
-"""The factors on the samples that a rival needed in the race, for a long and a short
-training. The race gives only their mean, and a short training tends to need more."""
-
-LONG_RACES = 5
-"""The least length of a long training, over plain DDP's steps to the race's target."""
 
 SCALED_KEYS = "lr", "raw_lr", "reference_batch", "scaling", "family", "schedule"
 """The keys of ``[optimizer]`` whose differences the factors express."""
@@ -79,8 +73,8 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
             _describe_decay(trial, training),
         ]
 
-    samples = geometric_mean(own / other for own, other in pairs)
-    samples *= choose_margin(row, plain)
+    margin = choose_margin(row, plain)
+    samples = margin * geometric_mean(own / other for own, other in pairs)
     steps = samples * plain.trial.training.global_batch / training.global_batch
     rate = _find_rate(trial, training) / _find_rate(plain.trial, plain.trial.training)
     rate = _choose_nearest_factor(rate, trial, plain.trial)
@@ -106,28 +100,21 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
         if is_searched and (schedule.warmup or schedule.warmup_fraction):
             sentences.append(ASSUMPTIONS)
     sentences.append(_describe_decay(trial, training))
-    sentences.append(_describe_length(samples, steps, job))
+    sentences.append(_describe_length(samples, steps, margin, job))
     return sentences + _list_caveats(trial, training, plain)
 
 
-def choose_margin(row: ConfigSummary, plain: ConfigSummary) -> float:
-    """Return the advised length over the one that the race's samples suggest."""
-    if row.trial.is_all_reduce:
-        return 1.0
-    steps = (plain.trial.cell.job or JobSpec()).steps
-    race_steps = plain.group.median(lambda run: run.target.steps) or 0
-    return SHORT_MARGIN if 0 < steps < LONG_RACES * race_steps else LONG_MARGIN
-
-
-def _describe_length(samples: float, steps: float, job: JobSpec) -> str:
-    """Return the new length of the training, given its two factors."""
+def _describe_length(samples: float, steps: float, margin: float, job: JobSpec) -> str:
+    """Return the new length of the training, given its two factors with `margin`."""
     length = f"on {samples:.3g} times your samples"
     if job.steps:
         length = f"for {max(1, steps * job.steps):,.0f} steps instead of {job.steps:,}"
+    safety = "Add a fifth to be surer of your old loss."
+    if margin > 1:
+        safety = f"This includes a safety margin of {100 * (margin - 1):.0f} %."
     return (
         f"Train {length}: multiply your schedule's total and warm-up steps by"
-        f" {steps:.3g}, and run it to its end. Add a fifth to be surer of your old"
-        " loss."
+        f" {steps:.3g}, and run it to its end. {safety}"
     )
 
 

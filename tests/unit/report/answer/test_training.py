@@ -14,6 +14,7 @@ from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.config import read_study
 from dsgd_bench.config.rate_scaling import find_training
 from dsgd_bench.report.answer import training, training_code
+from dsgd_bench.report.answer.finding import describe_finding
 from dsgd_bench.report.answer.grid import list_columns
 from dsgd_bench.spec.cell import CellSpec, JobSpec
 from tests.support.runs.known_runs import change, disturb
@@ -112,10 +113,10 @@ def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     rival, all_reduce = print_race()
     assert "peak learning rate by 6. Multiply your weight decay by 0.5." in rival
     assert "Train on 1.8 times your samples" in rival  # 1.5, and a rival's margin
-    assert "warm-up steps by 0.45," in rival
+    assert "by 0.45, and run it to its end. This includes a safety margin of 20 %." in rival
     assert "describes 200 steps of DDP" in rival
     assert "peak learning rate by 2. Keep your weight decay." in all_reduce
-    assert "warm-up steps by 0.6," in all_reduce
+    assert "by 0.6, and run it to its end. Add a fifth" in all_reduce
 
 
 def with_cell(runs, **fields):
@@ -153,6 +154,35 @@ def test_a_training_of_few_races_gets_a_larger_margin(steps, advised):
     """Plain DDP needs 160 steps in the race, and SGP 0.75 times as many."""
     _, code = race_against_job(JobSpec(steps=steps))
     assert f"Train for {advised} steps instead of {steps:,}:" in code
+
+
+@pytest.mark.parametrize(
+    ("steps", "form_seconds", "advised", "opening"),
+    [
+        (4000, 12.0, "sgp", "The best choice, SGP, is about 1.4 times"),
+        (400, 12.0, "allreduce", "The best choice, the best all-reduce, is about 1.2"),
+        (400, 13.9, "allreduce-bucketed", "No choice is clearly faster than plain DDP"),
+    ],
+)
+def test_the_advised_training_is_never_slower_than_plain_ddp(
+    steps, form_seconds, advised, opening
+):
+    """SGP gains a factor of 1.4, which only the margin of a short training exceeds."""
+    job, epochs = JobSpec(steps=steps), [2] * 4
+    form = ALL_REDUCE | {"compute": {"accumulation": 2}}
+    plain = {"kind": "allreduce-bucketed"}
+    verdict = single_verdict(
+        with_cell(make_raced_row({"kind": "sgp"}, 0.01, 10.0, epochs), job=job),
+        with_cell(make_raced_row(form, 0.01, form_seconds, epochs), job=job),
+        with_cell(make_raced_row(plain, 0.01, 14.0, epochs, "challenger"), job=job),
+    )
+    result, columns = verdict.result, list_columns([verdict])
+    assert (result.winner.algorithm, result.advised.trial.algorithm) == ("sgp", advised)
+    finding, (code, _) = describe_finding(columns), training.list_notes(columns)[0]
+    assert finding.startswith(opening)
+    assert f"script for {result.advised.name} on" in join_words(code.text)
+    reason = "44 % more steps that we advise for safety, SGP would not beat plain DDP."
+    assert (reason in finding) == (reason in verdict.sentence) == (advised != "sgp")
 
 
 @pytest.mark.parametrize(
