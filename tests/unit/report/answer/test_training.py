@@ -113,7 +113,10 @@ def test_the_factors_are_relative_to_plain_ddp_on_its_seeds():
     rival, all_reduce = print_race()
     assert "peak learning rate by 6. Multiply your weight decay by 0.5." in rival
     assert "Train on 1.8 times your samples" in rival  # 1.5, and a rival's margin
-    assert "by 0.45, and run it to its end. This includes a safety margin of 20 %." in rival
+    assert (
+        "by 0.45, and run it to its end. This includes a safety margin of 20 %."
+        in rival
+    )
     assert "describes 200 steps of DDP" in rival
     assert "peak learning rate by 2. Keep your weight decay." in all_reduce
     assert "by 0.6, and run it to its end. Add a fifth" in all_reduce
