@@ -122,12 +122,14 @@ def test_a_job_starts_no_run_that_exceeds_it(slurm, capsys):
     assert "too few ranks for the missing run" in capsys.readouterr().err
 
 
-def test_no_job_follows_a_rejected_one_that_it_needs(slurm):
+def test_no_job_follows_a_rejected_one_that_it_needs(slurm, capsys):
     slurm.set_sbatch_script(
         "echo 'sbatch: error: Batch job submission failed: Invalid qos' >&2; exit 1"
     )
     assert slurm.submit("--set=study.ranks=1,2") == 2
     assert slurm.sbatch_calls() == 1
+    assert dispatch.main(["report", str(slurm.results)]) == 2
+    assert "no job was accepted; submit the study again" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
