@@ -24,6 +24,7 @@ from tests.support.representatives import REPRESENTATIVES
 
 STEP = 0.01
 CORE = ("allreduce", "dpsgd")
+RAW_WEIGHTS = {"target": {"loss": 0.6}, "average_window": 0}
 
 
 def slow_unless_core(kinds):
@@ -197,9 +198,8 @@ def test_average_model_has_the_loss_of_the_replicas(
 
     monkeypatch.setattr(creator, name, create_and_keep)
     monkeypatch.setattr(LiveEvaluation, "_visit", read_windows)
-    trial = make_trial(
-        kind, factor=factor, study={"ranks": 4, "budget": {"seconds": 1}}
-    )
+    study = {"ranks": 4, "budget": {"seconds": 1}}
+    trial = make_trial(kind, factor=factor, study=study, measure=RAW_WEIGHTS)
     traced = simulate(trial, tmp_path, live=True)[0]
     curve = zip(traced["moment_time"], traced["loss_of_mean"], strict=True)
     errors = [abs(loss / losses[time] - 1) for time, loss in curve if time in losses]
@@ -271,7 +271,7 @@ def test_free_final_average_adds_no_time(tmp_path):
 )
 @pytest.mark.slow
 def test_run_stopped_at_reported_time_meets_target(kind, tmp_path):
-    trial = make_trial(kind, factor=4)
+    trial = make_trial(kind, factor=4, measure=RAW_WEIGHTS)
     read = simulate(trial, tmp_path)[0].time_to_target
     stop = read.seconds - (read.all_reduce if read.rule == "all-reduce" else 0.0)
     budget = BudgetSpec(seconds=stop + read.resolution)

@@ -12,6 +12,7 @@ from dsgd_bench.batch import records
 from dsgd_bench.batch.slurm import commands
 from dsgd_bench.cli import dispatch
 from tests.support.paths import ROOT
+from tests.support.processes.slurm_environment import leave_slurm
 
 JOBS = ROOT / "jobs"
 
@@ -110,9 +111,7 @@ def install_fake_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeS
         path.chmod(0o755)
     (folder / "queue").touch()
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    for name in list(os.environ):
-        if name.startswith(("SLURM_", "SBATCH_", "SQUEUE_", "SACCT_")):
-            monkeypatch.delenv(name)
+    leave_slurm(monkeypatch)
     monkeypatch.chdir(working_folder)
     for path in JOBS.glob("*.j2"):
         shutil.copy(path, working_folder)

@@ -17,6 +17,7 @@ from dsgd_bench.config import read_machine, read_study
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.study.submission import submit
 from tests.support.paths import ROOT
+from tests.support.processes.slurm_environment import leave_slurm
 
 TEMPLATES_FOLDER = ROOT / "jobs"
 
@@ -152,8 +153,7 @@ def slurm_control(tmp_path, monkeypatch):
     (folder / "end").touch()
     (folder / "status").write_text("0")
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
+    leave_slurm(monkeypatch)
     return folder
 
 

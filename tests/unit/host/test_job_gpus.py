@@ -1,6 +1,5 @@
 """The GPUs of a Slurm job, from its variables and a mock of scontrol."""
 
-import os
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +12,7 @@ from dsgd_bench.host import job_gpus
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import requested_gpus
 from dsgd_bench.study.site import Site
+from tests.support.processes.slurm_environment import leave_slurm
 
 LOGIN = {"SLURM_JOB_ID": "7"}
 NODE = LOGIN | {"SLURM_CPUS_ON_NODE": "8"}
@@ -26,8 +26,7 @@ def choose_device(study, machine):
 @pytest.fixture
 def enter_job(monkeypatch):
     def enter(variables, scontrol=""):
-        for name in [name for name in os.environ if name.startswith("SLURM_")]:
-            monkeypatch.delenv(name)
+        leave_slurm(monkeypatch)
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         answer = SimpleNamespace(stdout=scontrol)

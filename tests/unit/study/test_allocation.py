@@ -1,6 +1,5 @@
 """The nodes of the enclosing job, and the sizes that a machine cannot give."""
 
-import os
 import sys
 from unittest.mock import Mock
 
@@ -15,6 +14,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import allocation
 from dsgd_bench.study.ranks import launch, rank_order
 from tests.support.paths import ROOT
+from tests.support.processes.slurm_environment import leave_slurm
 
 SRUN = ("srun", "-n", "{ranks}")
 CLUSTER = (ROOT / "jobs" / "slurm-cpu.toml").read_text()
@@ -23,8 +23,7 @@ CLUSTER = (ROOT / "jobs" / "slurm-cpu.toml").read_text()
 @pytest.fixture(autouse=True)
 def slurm_job(monkeypatch):
     """Leave any real job; return a function that enters one with these variables."""
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
+    leave_slurm(monkeypatch)
 
     def enter(**variables):
         for name, value in variables.items():

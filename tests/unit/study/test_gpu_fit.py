@@ -1,6 +1,5 @@
 """The sizes of a sweep that measures its gradients on the job's GPUs."""
 
-import os
 import tomllib
 from types import SimpleNamespace
 
@@ -13,6 +12,7 @@ from dsgd_bench.spec.machine import Machine
 from dsgd_bench.study import size_fit
 from dsgd_bench.study.resolution import JobFacts
 from tests.support.paths import ROOT
+from tests.support.processes.slurm_environment import leave_slurm
 from tests.support.studies.command_requests import resolve_command
 
 MEASURED = ["compute.mode=measured", "compute.device=cuda"]
@@ -23,8 +23,7 @@ TWO_NODES = {"JOB_ID": "7", "JOB_NUM_NODES": "2", "TASKS_PER_NODE": "64(x2)"}
 @pytest.fixture(autouse=True)
 def host(monkeypatch):
     """Leave any real job; return a function that sets GPUs and job variables."""
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
+    leave_slurm(monkeypatch)
 
     def prepare(gpus, **variables):
         visible = [str(number) for number in range(gpus)]

@@ -1,7 +1,6 @@
 """The default sizes of a sweep that measures its gradients on CPUs."""
 
 import math
-import os
 
 import pytest
 
@@ -10,6 +9,7 @@ from dsgd_bench.host import provenance
 from dsgd_bench.host.placement import LocalPlacement
 from dsgd_bench.study import size_fit
 from dsgd_bench.study.resolution import JobFacts
+from tests.support.processes.slurm_environment import leave_slurm
 from tests.support.studies.command_requests import resolve_command
 
 MEASURED = "--set=compute.mode=measured"
@@ -19,8 +19,7 @@ MEASURED = "--set=compute.mode=measured"
 def read_sizes(monkeypatch, tmp_path):
     """Return a function that gives the sizes of a command on a host with `cores`."""
     monkeypatch.chdir(tmp_path)
-    for name in [name for name in os.environ if name.startswith("SLURM_")]:
-        monkeypatch.delenv(name)
+    leave_slurm(monkeypatch)
 
     def read(line, cores, machine="", places=()):
         monkeypatch.setattr(provenance, "usable_cores", lambda: cores)

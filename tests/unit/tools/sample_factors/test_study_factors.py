@@ -10,6 +10,7 @@ from msgspec import structs
 
 import dsgd_bench as db
 from dsgd_bench.cli import main
+from dsgd_bench.config.to_toml import format_value
 from dsgd_bench.errors import ConfigError, LaunchError, StoppedError, TraceError
 from dsgd_bench.tools.sample_factors import runs
 from dsgd_bench.tools.sample_factors.regime import Regime
@@ -19,7 +20,6 @@ from dsgd_bench.tools.tuning.tuner import FIRST_SEARCH_SEED
 from tests.support.studies.efficiency_studies import (
     measure,
     plan,
-    read_study,
     study_tables,
     write_plugins,
 )
@@ -296,11 +296,11 @@ def test_a_failed_figure_costs_no_result(tmp_path, formula, monkeypatch, capsys)
 
     monkeypatch.setattr("dsgd_bench.tools.api.sample_factors._draw", fail)
     monkeypatch.chdir(tmp_path)
-    study = read_study(study_tables())
     result = db.efficiency(study_tables(), figure="k.svg", results=tmp_path)
     assert result.rows
     assert "k.svg cannot be written: disk full" in result.warnings[-1]
-    monkeypatch.setattr("dsgd_bench.study.loader.read_study", lambda *_, **__: study)
+    lines = [f"{name} = {format_value(x)}\n" for name, x in study_tables().items()]
+    (tmp_path / "s.toml").write_text("".join(lines))
     for options, status in ([], 0), (["--figure", "k.svg"], 2):
         assert main(["efficiency", "s.toml", "-j", "1", *options]) == status
         shown = capsys.readouterr()
