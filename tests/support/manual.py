@@ -22,11 +22,12 @@ targets = inputs.sum(1, keepdim=True)
 dataset, model = TensorDataset(inputs, targets), torch.nn.Linear(10, 1)
 optimizer, loss_fn = torch.optim.SGD(model.parameters(), lr=0.1), torch.nn.MSELoss()
 first = loss_fn(model(inputs), targets).item()
-{call}
-    for x, y in DataLoader(dataset, batch_size=32):
-        optimizer.zero_grad()
-        loss_fn(model(x), y).backward()
-        optimizer.step()
+{before}
+for x, y in DataLoader(dataset, batch_size=32):
+    optimizer.zero_grad()
+    loss_fn(model(x), y).backward()
+    optimizer.step()
+{after}
 if optimizer.rank == 0:
     print("loss", first, "loss", loss_fn(model(inputs), targets).item())
 """
@@ -52,7 +53,8 @@ def advised_training_script():
     """Return the quoted answer's call in a script that prints two losses."""
     answer = (ROOT / "results/reference/own-model.txt").read_text(encoding="utf-8")
     call = import_script("loss_runs.arms").read_note(answer, "Train")
-    return TRAINING_SCRIPT.format(call=call)
+    before, after = re.split(r"(?m)^\.\.\..*$", call)
+    return TRAINING_SCRIPT.format(before=before, after=after)
 
 
 def commands(page):
