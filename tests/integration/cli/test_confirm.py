@@ -11,13 +11,14 @@ pytestmark = pytest.mark.slow
 
 SUBMIT = ("submit", "--machine", ROOT / "jobs" / "workstation.toml")
 
-# The straggler makes AD-PSGD's lead per epoch far larger than any timing noise.
+# AD-PSGD's lead and its own steps are both far larger than any timing noise. With
+# shorter steps, a busy machine widens the interval, and the race adds dozens of seeds.
 STUDY = """
 study = { ranks = 2, budget = { steps = 3 } }
 problem = { kind = "quadratic" }
 algorithm = { kind = ["allreduce", "adpsgd", "sgp"] }
-compute = { mode = "emulated", seconds = 0.001 }
-slowdown = { kind = "constant", ranks = [0], factor = 200 }
+compute = { mode = "emulated", seconds = 0.02 }
+slowdown = { kind = "constant", ranks = [0], factor = 12 }
 """
 
 
