@@ -49,6 +49,8 @@ def provoke_stale_windows(_fabric):
 
     module = runpy.run_path(str(Path(__file__).with_name("reused_heap.py")))
     allocation.allocate = module["allocate_on_released_memory"]
+    # A repeated trial has another preflight, which must not wrap the allocation again.
+    preflight.check_transfers = lambda _fabric: None
 
 
 if __name__ == "__main__":
