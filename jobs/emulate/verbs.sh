@@ -10,7 +10,7 @@
 # of $PYTHON (default: .venv/bin/python). It has no outside network, and uses neither KVM
 # nor a module of this machine's kernel.
 #
-# The guest is stopped after $CPU_SECONDS of CPU time (default: 1200). FOLDER/usage.txt
+# The guest is stopped after $CPU_SECONDS of CPU time (default: 3600). FOLDER/usage.txt
 # receives the seconds that it took: elapsed, user and system.
 set -euo pipefail
 HERE=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
@@ -106,7 +106,7 @@ END
     # With -icount, the guest's clock counts instructions, so that other load on this
     # machine hardly affects it. The NIC is plugged into an empty hub.
     rm -f "$folder/status.txt"
-    prlimit --cpu="${CPU_SECONDS:-1200}" qemu-system-x86_64 \
+    prlimit --cpu="${CPU_SECONDS:-3600}" qemu-system-x86_64 \
         -accel tcg,tb-size=500 -icount shift=2 -cpu Nehalem,+rdtscp -m 2500 \
         -nodefaults -display none -no-reboot -serial stdio "${SHARES[@]}" \
         -netdev hubport,id=link,hubid=0 -device virtio-net-pci,netdev=link,romfile= \
