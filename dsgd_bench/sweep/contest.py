@@ -177,7 +177,7 @@ def _list_best_challengers(race: Race, side: Side, shown: Sequence[Arm]) -> list
     if (leader := side.leader) is None:
         return []
     arms = [arm for arm, own in race.attempts.items() if own and arm.form in side.forms]
-    arms.sort(key=lambda arm: race.measure_lag(arm, leader))
+    arms.sort(key=lambda arm: race.bound_lag(arm, leader))
     known = set(map(name_algorithm, shown))
     best = [arm for arm, *_ in group_by(arms, name_algorithm)]
     return [arm for arm in best if name_algorithm(arm) not in known]

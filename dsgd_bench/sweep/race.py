@@ -388,6 +388,13 @@ class Race:
             halvings = math.log2(leader.form.accumulation / arm.form.accumulation)
         return statistics.fmean(lags) + HOOK_STEP_COST * halvings
 
+    def bound_lag(self, arm: Arm, leader: Arm) -> float:
+        """Return an arm's lag, plus the luck that its few seeds may have had."""
+        return self.measure_lag(arm, leader) + self._find_doubt(arm)
+
+    def _find_doubt(self, arm: Arm) -> float:
+        return SPREADS * self._spread / math.sqrt(len(self.attempts[arm]))
+
     def list_close_rates(self, arm: Arm) -> tuple[float, ...]:
         """Return the factors on an arm's rate that cost at most `MIN_GAIN`."""
         factors = []
@@ -407,8 +414,7 @@ class Race:
         is_safer = arm.form is leader.form and arm.level < leader.level
         if count == 0 or (is_safer and self._is_unstable(leader)):
             return True
-        doubt = SPREADS * self._spread / math.sqrt(count)
-        return self.measure_lag(arm, leader) < doubt - MIN_GAIN
+        return self.measure_lag(arm, leader) < self._find_doubt(arm) - MIN_GAIN
 
     def _is_unstable(self, arm: Arm) -> bool:
         """Return whether an arm has missed one seed by far, but not all of them."""

@@ -10,6 +10,7 @@ from msgspec import structs
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE
 from dsgd_bench.sweep import plan, race
+from dsgd_bench.sweep.forms import Form
 from dsgd_bench.sweep.stages import FailedRunError, Purpose, Run
 from tests.support.runs.invented_runs import (
     TRAINING,
@@ -125,6 +126,23 @@ def test_the_faster_of_two_close_rivals_leads_and_both_are_shown(slower, faster)
     assert {x.cell.role for x in answer.trials if name_row(x) == slower} == {
         "challenger"
     }
+
+
+@pytest.mark.parametrize(("single", "seeds"), [(0.50, 4), (0.40, 1)])
+def test_a_challenger_is_shown_with_its_most_seeds_unless_they_are_slower(
+    single, seeds
+):
+    form = Form(Model().answer().trials[0], "", 1.0, math.inf)
+    leader, tried_once, tried_often = (race.Arm(form, level) for level in range(3))
+    times = {leader: [0.5] * 4, tried_once: [single], tried_often: [0.51] * 4}
+    runs = race.Race(TRAINING)
+    for arm, own in times.items():
+        runs.attempts[arm] = [
+            race.Attempt(form.trial, Run(), x, 1, is_miss=False, can_extend=False)
+            for x in own
+        ]
+    shown = min(tried_once, tried_often, key=lambda arm: runs.bound_lag(arm, leader))
+    assert len(runs.attempts[shown]) == seeds
 
 
 @pytest.mark.parametrize("cost", [0.5, 1, 2])
