@@ -124,14 +124,14 @@ def describe_plain_gain(result: Result) -> str:
         return text
     before = job.steps * step_seconds
     after = before / gain.speedup
-    text += (
-        f" Your training of {job.steps:,} steps would take about"
-        f" {format_duration(after)} instead of {format_duration(before, like=after)}"
-    )
+    duration = format_duration(after)
     if (margin := choose_margin(gain.best, gain.plain)) > 1:
         advised = format_duration(margin * after, like=after)
-        text += f", or {advised} with the advised safety margin"
-    return f"{text}."
+        duration += f" ({advised} with the advised safety margin)"
+    return (
+        f"{text} Your training of {job.steps:,} steps would take about {duration}"
+        f" instead of {format_duration(before, like=after)}."
+    )
 
 
 def _time_step(run: RunMetrics) -> float | None:

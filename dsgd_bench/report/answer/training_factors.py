@@ -106,15 +106,16 @@ def describe_factors(row: ConfigSummary, plain: ConfigSummary | None) -> list[st
 
 def _describe_length(samples: float, steps: float, margin: float, job: JobSpec) -> str:
     """Return the new length of the training, given its two factors with `margin`."""
-    length = f"on {samples:.3g} times your samples"
+    length, epochs = f"on {samples:.3g} times your samples", ""
     if job.steps:
         length = f"for {max(1, steps * job.steps):,.0f} steps instead of {job.steps:,}"
+        epochs = f" If you count epochs, multiply them by {samples:.3g}."
     safety = "Add a fifth to be surer of your old loss."
     if margin > 1:
         safety = f"This includes a safety margin of {100 * (margin - 1):.0f} %."
     return (
         f"Train {length}: multiply your schedule's total and warm-up steps by"
-        f" {steps:.3g}, and run it to its end. {safety}"
+        f" {steps:.3g}, and run it to its end.{epochs} {safety}"
     )
 
 

@@ -147,8 +147,8 @@ def test_the_advice_is_in_the_units_of_the_job():
     verdict, code = race_against_job(JobSpec(lr=0.001, steps=3600))
     assert "rate by 0.565, from 0.001 to 0.000565." in code
     assert "Train for 3,240 steps instead of 3,600: multiply" in code
-    assert "times your samples" not in code
-    durations = "3.37 h instead of 10.0 h, or 4.04 h with the advised safety margin"
+    assert "If you count epochs, multiply them by 1.8." in code
+    durations = "3.37 h (4.04 h with the advised safety margin) instead of 10.0 h"
     assert f"3,600 steps would take about {durations}." in verdict.sentence
 
 
