@@ -119,7 +119,7 @@ def _plot_load_balance(
             heights = np.full(ratio.size, position)
             axes.plot(ratio, heights, "o", color=text_color, alpha=0.35, markersize=5)
     axes.set(xlim=(-0.06 * max_ratio, 1.15 * max_ratio))
-    axes.set_xlabel("steps per rank / mean")
+    axes.set_xlabel("steps per rank\n/ mean")
     axes.tick_params(axis="y", length=0)
     axes.spines["left"].set_visible(False)
 
