@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from os import PathLike
 from pathlib import Path
@@ -22,7 +23,7 @@ from dsgd_bench.config import (
     tuned,
 )
 from dsgd_bench.config.cells import candidates, node_forms
-from dsgd_bench.config.cluster import DEFAULT_CLUSTER, describe_cluster
+from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster, describe_cluster
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.machine import read_machine_file
 from dsgd_bench.config.overrides import cluster_keys, options
@@ -159,6 +160,8 @@ def describe_site(request: Request, job: JobFacts = NO_JOB) -> Site:
         machine = _change_machine(file.machine, request)
         if not (cluster.profile or cluster.bandwidth):  # nothing describes the links
             cluster = DEFAULT_CLUSTER
+        elif request.command in ("plan", "submit") and not cluster.bandwidth:
+            machine = _with_profile_rate(machine, cluster)
     return Site(
         machine,
         NODES_OF.get(request.command, "job"),
@@ -187,6 +190,16 @@ def _change_machine(machine: Machine, request: Request) -> Machine:
             "or remove --gpus-per-node and set slurm.ranks_per_node"
         )
     return structs.replace(machine, slurm=slurm, ranks_per_node=count)
+
+
+def _with_profile_rate(machine: Machine, cluster: Cluster) -> Machine:
+    """Return a machine whose links have the profile's bandwidth, for estimates."""
+    with suppress(ConfigError):  # probe may write the profile later
+        network = cluster.build_network(1)
+        rate = network.rails * network.inter_node.bandwidth
+        links = structs.replace(machine.links, bandwidth=rate)
+        return structs.replace(machine, links=links)
+    return machine
 
 
 def _read_snapshot(request: Request) -> Study | None:

@@ -47,3 +47,36 @@ def test_machine_has_defaults_and_rejects_invalid_keys(tmp_path):
         path.write_text(text)
         with pytest.raises(ConfigError, match=expected_text):
             read_machine(path)
+
+
+def test_rates_take_the_units_of_the_command_line(tmp_path):
+    path = tmp_path / "here.toml"
+    path.write_text('[links]\nbandwidth = "25G"\nhosts = { a = "100Mbit/s", b = 5e4 }')
+    links = read_machine(path).links
+    assert (links.bandwidth, links.hosts) == (25e9, {"a": 1e8, "b": 5e4})
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("links.bandwidth = 25", "links.bandwidth: .* write 10G for 10 Gbit/s"),
+        ('links.hosts.a = "3GB/s"', "links.hosts.a: .* rates are in bit/s"),
+        ("bandwidth = 1e9", r"key bandwidth .*: move bandwidth into \[links\]$"),
+        (
+            '[slurm]\ntemplate = "mpich.sbatch.j2"\nbandwidth = 1e9',
+            r"key slurm.bandwidth .*: move bandwidth into \[links\]$",
+        ),
+        ('[links]\nprofile = "nvlink-efa"', "move profile above the first table$"),
+    ],
+)
+def test_error_names_the_unit_or_the_right_table(text, message, tmp_path):
+    (tmp_path / "here.toml").write_text(text)
+    with pytest.raises(ConfigError, match=message):
+        read_machine(tmp_path / "here.toml")
+
+
+@pytest.mark.parametrize("name", ["slurm-cpu", "slurm-gpu"])
+def test_bandwidth_of_a_template_works_when_it_is_uncommented(name, tmp_path):
+    text = (REPOSITORY / "jobs" / f"{name}.toml").read_text()
+    (tmp_path / "here.toml").write_text(text.replace("# links.", "links."))
+    assert read_machine(tmp_path / "here.toml").links.bandwidth >= 100e9

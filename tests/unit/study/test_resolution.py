@@ -137,3 +137,18 @@ def test_a_job_gets_the_machine_as_the_options_have_changed_it(tmp_path, monkeyp
     machine = read_machine(folder / "machine" / "machine.toml")
     assert (machine.transport, machine.node_sizes) == ("mpi", (3,))
     assert machine.slurm.gpus_per_node == 3
+
+
+@pytest.mark.parametrize(
+    ("command", "keys", "rate"),
+    [
+        ("plan", 'profile = "infiniband-200"', 200e9),
+        ("submit", 'profile = "nvlink-efa"', 2 * 400e9),  # a NIC for each rank
+        ("plan", 'profile = "infiniband-200"\nlinks.bandwidth = "25G"', 25e9),
+        ("plan", 'profile = "not-probed-yet.json"', 0),
+    ],
+)
+def test_estimates_have_the_bandwidth_of_the_profile(command, keys, rate):
+    Path("cluster.toml").write_text(MACHINE.replace("links.bandwidth = 1e7", keys))
+    site = resolve_command(command, "smoke", "--machine", "cluster.toml").site
+    assert site.machine.links.bandwidth == rate
