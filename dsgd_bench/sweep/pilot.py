@@ -45,9 +45,8 @@ MIN_T_STATISTIC = 2.92
 """The one-sided 95 % quantile of Student's t for three seeds, whose mean fall of the
 loss must exceed so many standard errors."""
 
-LARGE_FALL = 0.02
-"""A fall by this fraction of the loss on every seed needs no test. The seeds of a
-heavy-tailed problem can differ by more than their mean fall."""
+GUESS_MARGIN = 0.02
+"""A loss within this fraction of that of ignoring the inputs gets a warning."""
 
 ROUNDING = 1e-6
 """Fraction of a loss by which rounding in float32 can change it."""
@@ -285,7 +284,7 @@ class _Pilot:
             )
         guess = self._reference.guess_loss
         losses = [run.curve[-1][1] for run in self._runs]
-        if losses and statistics.median(losses) > (1 - LARGE_FALL) * guess:
+        if losses and statistics.median(losses) > (1 - GUESS_MARGIN) * guess:
             lines.append(
                 "warning: the loss does not fall clearly below that of ignoring the "
                 f"inputs ({guess:.3g}), so the times will say little: check the label"
@@ -363,9 +362,13 @@ def _measure_fall(run: Run) -> float:
 
 def _have_learned(runs: Sequence[Run]) -> bool:
     """Return whether the loss clearly falls in runs that differ only in their seed."""
-    if all(_measure_fall(run) > LARGE_FALL * abs(run.curve[0][1]) for run in runs):
-        return True
     falls = [_measure_fall(run) for run in runs]
+    # The seeds of a heavy-tailed problem begin at losses of different magnitudes.
+    fractions = [_measure_fall(run) / (abs(run.curve[0][1]) or 1) for run in runs]
+    return _are_significant(falls) or _are_significant(fractions)
+
+
+def _are_significant(falls: Sequence[float]) -> bool:
     standard_error = statistics.stdev(falls) / math.sqrt(len(falls))
     return min(falls) > 0 and statistics.mean(falls) > MIN_T_STATISTIC * standard_error
 

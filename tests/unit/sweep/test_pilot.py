@@ -198,6 +198,10 @@ def test_rates_that_reach_one_floor_at_different_times_have_an_effect():
             lambda trial, x: 4 if x == 0 else 4 - 0.001 * 7 ** (trial.seed % 3),
             "does not fall by more than it differs between seeds",
         ),
+        (
+            lambda trial, x: 4 if x == 0 else 4 - 0.1 * 5 ** (trial.seed % 3),
+            "does not fall by more than it differs between seeds",
+        ),
         (lambda _, x: 4 if x == 0 else 0.009, "zero after a few steps"),
         (lambda _, x: 4 if x < 1.4 * TRAINING else 3, "differs more between seeds"),
     ],
@@ -219,9 +223,9 @@ def test_a_fall_beyond_the_spread_of_the_seeds_gives_a_target_above_any_floor(fl
     assert sorted(calibration.samples)[1] == pytest.approx(TRAINING, rel=0.05)
 
 
-def test_large_falls_count_however_much_they_differ():
+def test_falls_from_losses_of_different_magnitudes_count():
     def find_loss(trial, samples):
-        return 4 + 10 ** (trial.seed % 3) * max(0, 1 - samples / TRAINING)
+        return 4 + 10 ** (1 + trial.seed % 3) * max(0, 1 - samples / TRAINING)
 
     assert calibrate(with_curve(find_loss), RATE).reference.measure.target_loss == 4
 
