@@ -56,7 +56,7 @@ suite-plain: $(QUICK_INSTALL)
 # Three ranks expose code that assumes a power of two.
 suite-mpi-core: install-minimal
 	$(MPIEXEC) -n 3 $(PYTEST) --with-mpi -m core $(CONTRACTS) \
-	    $(patsubst %,tests/integration/mpi/test_%.py,all_reduce fabric gpu_fabric group_gradient large_counts)
+	    $(patsubst %,tests/integration/mpi/test_%.py,all_reduce fabric gpu_fabric group_gradient ipc_memory large_counts)
 
 suite-plain suite-mpi-core suite-numpy-ranks: SELECTION :=
 

@@ -10,7 +10,7 @@ CuPy's ROCm build has the same interface; see `gpu_platforms` for the difference
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
@@ -46,6 +46,9 @@ from dsgd_bench.errors import ConfigError, GpuError, GpuMemoryError
 MPS_PIPE_DIRECTORY = "/tmp/nvidia-mps"
 """Default pipe directory of NVIDIA's Multi-Process Service (MPS)."""
 
+DRIVER_RELEASE = Path("/sys/module/nvidia/version")
+"""The release of NVIDIA's driver, which can change without its API version."""
+
 LAYERS_SOURCE = Path(__file__).with_name("layers.cu")
 
 MAX_STAGED_BYTES = 2**16
@@ -71,6 +74,14 @@ PLATFORM = ROCM if cupy.cuda.runtime.is_hip else CUDA
 def cupy_version() -> str:
     """Return the version of the loaded CuPy."""
     return str(cupy.__version__)
+
+
+def describe_driver() -> dict[str, int | str]:
+    """Return the driver's API version and its kernel module's release, where known."""
+    release = ""
+    with suppress(OSError):
+        release = DRIVER_RELEASE.read_text(encoding="utf-8").strip()
+    return {"driver": cupy.cuda.runtime.driverGetVersion(), "driver_release": release}
 
 
 def has_status(error: BaseException, status: int) -> bool:
@@ -243,7 +254,7 @@ class Gpu(Device):
             "mps": PLATFORM is CUDA and _is_mps_running(),
             "cupy": cupy.__version__,
             "runtime": runtime.runtimeGetVersion(),
-            "driver": runtime.driverGetVersion(),
+            **describe_driver(),
         }
 
     @contextmanager
@@ -378,6 +389,13 @@ def record_work() -> Callable[[], None]:
     return lambda: cupy.cuda.runtime.streamWaitEvent(current_stream(), event.ptr)
 
 
+def watch_work() -> Callable[[], bool]:
+    """Return a function that polls whether this thread's queued work has finished."""
+    event = cupy.cuda.Event(disable_timing=True)
+    event.record()
+    return lambda: bool(event.done)
+
+
 class SideStream:
     """A CUDA stream that does not synchronize implicitly with any other.
 
@@ -393,9 +411,8 @@ class SideStream:
 
     def record(self) -> Callable[[], bool]:
         """Return a function that polls whether the work queued so far has finished."""
-        event = cupy.cuda.Event(disable_timing=True)
-        event.record(self._stream)
-        return lambda: bool(event.done)
+        with self.current():
+            return watch_work()
 
     def follow(self) -> None:
         """Let this stream wait for the work that the calling thread has queued."""

@@ -6,11 +6,15 @@ result into its own slot k, from which all ranks read it after a second barrier.
 
 No third barrier is needed: the other ranks' slots are free after the second one, and a
 rank writes to its own slot only after the first barrier of the next collective.
+
+Ranks that share a GPU take turns on it, so each barrier costs milliseconds. Buckets
+that are ready together are therefore stored side by side, and share their barriers.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -30,6 +34,22 @@ MAX_WINDOW_BYTES = 2**29
 """Largest window of a rank. A longer vector takes several rounds."""
 
 SLOT_ALIGNMENT_BYTES = 256
+
+
+class _Bucket(NamedTuple):
+    """A non-blocking all-reduce, and a slot's size for all unawaited ones."""
+
+    x: Array
+    form: SixteenBitFormat | None
+    is_computed: Callable[[], bool]
+    slot_bytes: int
+
+
+class _Round(NamedTuple):
+    """A vector's chunk for each rank, and the chunks' offset in the slots, in bytes."""
+
+    chunks: list[Array]
+    offset: int
 
 
 class IpcCollectives:
@@ -55,12 +75,15 @@ class IpcCollectives:
         self._slot_bytes = 0
         self._reducer: GroupReducer | None = None
         self._started = self._completed = 0  # non-blocking all-reduces
+        self._buckets: deque[_Bucket] = deque()  # those that the helper has not begun
+        self._unawaited_bytes: deque[int] = deque()  # of each bucket, in a slot
+        self._reduced_ahead = 0
         private.nodes()  # uses the job's cache, which is not for helper threads
 
     def sum(self, x: Array, scale: float = 1.0) -> None:
         """Replace `x` by `scale` times its sum, without updating the ledger."""
         self._wait_until_completed(self._started)
-        self._reduce(x, scale, None)
+        self._reduce([x], scale, None)
 
     def average(self, x: Array) -> None:
         """Average `x` over all ranks in place."""
@@ -101,7 +124,11 @@ class IpcCollectives:
         """Start averaging `x`, and return the function that waits for the mean."""
         fabric, entered = self._fabric, self._fabric.now()
         self._reducer = self._reducer or GroupReducer(self._private, self._gpu)
-        self._reducer.start(partial(self._reduce, x, 1 / self._size, form))
+        itemsize = 2 if form else x.itemsize
+        self._unawaited_bytes.append(self._fit(-(-x.size // self._size) * itemsize))
+        bucket = _Bucket(x, form, cuda.watch_work(), sum(self._unawaited_bytes))
+        self._buckets.append(bucket)
+        self._reducer.start(self._reduce_buckets)
         self._started = number = self._started + 1
         nbytes = 2 * x.size if form else x.nbytes
         fabric.ledger.training.transfer += fabric.now() - entered
@@ -118,46 +145,82 @@ class IpcCollectives:
         while self._completed < count:
             if cast(GroupReducer, self._reducer).wait(interrupts.POLL_SECONDS):
                 self._completed += 1
+                self._unawaited_bytes.popleft()
             else:
                 interrupts.poll()
 
-    def _reduce(self, x: Array, scale: float, form: SixteenBitFormat | None) -> None:
-        x = x.reshape(-1)
-        if self._size > 1 and x.size:
-            length = self._reserve(-(-x.size // self._size), 2 if form else x.itemsize)
+    def _reduce_buckets(self) -> None:
+        """Average the next bucket, and the following ones that all ranks have ready."""
+        if self._reduced_ahead:
+            self._reduced_ahead -= 1
+            return
+        cuda.finish()
+        first, count = self._buckets[0], 1
+        while count < len(self._buckets):
+            following = self._buckets[count]
+            if following.form is not first.form or not following.is_computed():
+                break
+            count += 1
+        count = min(self._private.gather(count))
+        buckets = [self._buckets.popleft() for _ in range(count)]
+        self._reduced_ahead = count - 1
+        if self._size > 1:  # so that the window's size does not depend on the timing
+            self._reserve(buckets[-1].slot_bytes, 1)
+        self._reduce([bucket.x for bucket in buckets], 1 / self._size, first.form)
+
+    def _reduce(
+        self, vectors: Sequence[Array], scale: float, form: SixteenBitFormat | None
+    ) -> None:
+        rounds: list[_Round] = []
+        offset = 0
+        for x in (vector.reshape(-1) for vector in vectors if vector.size):
+            if self._size == 1:
+                if form:
+                    form.round(x)
+                continue
+            itemsize = 2 if form else x.itemsize
+            length = self._reserve(-(-x.size // self._size), itemsize)
             for start in range(0, x.size, self._size * length):
+                if offset + length * itemsize > self._slot_bytes:
+                    self._reduce_rounds(rounds, scale, form)
+                    rounds, offset = [], 0
                 starts = range(start, start + self._size * length, length)
-                self._reduce_chunks([x[at : at + length] for at in starts], scale, form)
-        elif form:
-            form.round(x)
+                rounds.append(_Round([x[at : at + length] for at in starts], offset))
+                offset += length * itemsize
+        if rounds:
+            self._reduce_rounds(rounds, scale, form)
         cuda.finish()
 
-    def _reduce_chunks(
-        self, chunks: Sequence[Array], scale: float, form: SixteenBitFormat | None
+    def _reduce_rounds(
+        self, rounds: Sequence[_Round], scale: float, form: SixteenBitFormat | None
     ) -> None:
-        def slot(rank: int, owner: int) -> NDArray[Any]:
+        def slot(rank: int, owner: int, chunk: Array, offset: int) -> NDArray[Any]:
             if form:
-                return self._slot(rank, owner, 2 * chunks[owner].size, np.uint8)
-            return self._slot(rank, owner, chunks[owner].size, own.dtype)
+                return self._slot(rank, owner, 2 * chunk.size, np.uint8, offset)
+            return self._slot(rank, owner, chunk.size, chunk.dtype, offset)
 
-        rank, own = self._rank, chunks[self._rank]
+        rank = self._rank
         write: Callable[..., None] = form.encode if form else cuda.start_copy
         read: Callable[..., None] = form.decode if form else cuda.start_copy
         add: Callable[..., None] = form.add if form else _add_exactly
-        for owner in self._others:
-            write(chunks[owner], slot(rank, owner))
+        for chunks, offset in rounds:
+            for owner in self._others:
+                write(chunks[owner], slot(rank, owner, chunks[owner], offset))
         self._meet()
-        result = slot(rank, rank)
-        if form:
+        for chunks, offset in rounds:
+            own = chunks[rank]
+            result = slot(rank, rank, own, offset)
+            if form:
+                write(own, result)
+                read(result, own)
+            for other in self._others:
+                add(slot(other, rank, own, offset), 1.0, own)
+            own *= scale
             write(own, result)
-            read(result, own)
-        for other in self._others:
-            add(slot(other, rank), 1.0, own)
-        own *= scale
-        write(own, result)
         self._meet()
-        for owner in range(self._size) if form else self._others:
-            read(slot(owner, owner), chunks[owner])
+        for chunks, offset in rounds:
+            for owner in range(self._size) if form else self._others:
+                read(slot(owner, owner, chunks[owner], offset), chunks[owner])
 
     def all_to_all(self, values: NDArray[Any], out: NDArray[Any]) -> None:
         """Send block k of `values` to rank k and receive its block in `out`."""
@@ -197,8 +260,7 @@ class IpcCollectives:
 
     def _reserve(self, length: int, itemsize: int) -> int:
         """Fit the slots to chunks of `length`, and return the length of a round's."""
-        nbytes = min(length * itemsize, MAX_WINDOW_BYTES // self._size)
-        nbytes += -nbytes % SLOT_ALIGNMENT_BYTES
+        nbytes = self._fit(length * itemsize)
         if nbytes > self._slot_bytes:
             if self._window:
                 self._window.free()
@@ -206,13 +268,18 @@ class IpcCollectives:
             self._slot_bytes = nbytes
         return nbytes // itemsize
 
+    def _fit(self, nbytes: int) -> int:
+        """Return the bytes of a slot for `nbytes`, within the largest window."""
+        nbytes = min(nbytes, MAX_WINDOW_BYTES // self._size)
+        return nbytes + -nbytes % SLOT_ALIGNMENT_BYTES
+
     def _slot(
-        self, rank: int, index: int, length: int, dtype: DTypeLike
+        self, rank: int, index: int, length: int, dtype: DTypeLike, offset: int = 0
     ) -> NDArray[Any]:
-        """Return the first `length` elements of a slot in the window of `rank`."""
+        """Return `length` elements from byte `offset` of a slot of `rank`."""
         slots = cast(NDArray[Any], cast(GpuWindow, self._window).within_reach(rank))
         start = index * self._slot_bytes
-        return slots[start : start + self._slot_bytes].view(dtype)[:length]
+        return slots[start + offset : start + self._slot_bytes].view(dtype)[:length]
 
     def _meet(self) -> None:
         """Wait until the GPU work of all ranks has finished."""

@@ -4,7 +4,8 @@ Like CuPy arrays, mock vectors have their own type and cannot be mixed with NumP
 arrays. Computations and in-place copies are queued, as on a CUDA stream, and run when
 their thread calls `finish` or reads a value. A vector that is passed to MPI or to
 another thread too early therefore contains garbage. Kernels are the host
-implementations of the same operations, and IPC memory is host shared memory.
+implementations of the same operations, and IPC memory is host shared memory. It
+counts its mappings, because CUDA leaves the freeing of mapped memory undefined.
 
 Only `finish` and reading a value on the host synchronize the stream; a new vector holds
 garbage until then. Copies and kernels work on raw pointers on a real GPU, so here they
@@ -347,6 +348,11 @@ def record_work() -> Callable[[], None]:
     return lambda: None
 
 
+def watch_work() -> Callable[[], bool]:
+    finish()
+    return lambda: True
+
+
 def copy_from_host(values: NDArray[Any], out: Vector) -> None:
     start_copy(values.copy(), out)
 
@@ -409,19 +415,32 @@ class MappedHostMemory:
         del self.view
 
 
+HEADER_BYTES = 256
+"""Bytes before an IPC vector, whose first word counts the vector's mappings."""
+
+
+def _add_mappings(memory: shared_memory.SharedMemory, change: int) -> int:
+    with interprocess_lock():
+        count = int.from_bytes(memory.buf[:8], "little") + change
+        memory.buf[:8] = count.to_bytes(8, "little")
+    return count
+
+
 class IpcVector:
     def __init__(self, length: int, dtype: Any) -> None:
-        size = max(1, length) * np.dtype(dtype).itemsize
+        size = HEADER_BYTES + max(1, length) * np.dtype(dtype).itemsize
         self._memory = shared_memory.SharedMemory(create=True, size=size)
-        self.vector = Vector(np.ndarray(length, dtype, self._memory.buf))
+        self.vector = Vector(np.ndarray(length, dtype, self._memory.buf, HEADER_BYTES))
         self.vector.fill(0)
         finish()
         self.handle = self._memory.name.encode()
 
     def close(self) -> None:
+        mappings = _add_mappings(self._memory, 0)
         del self.vector
         self._memory.unlink()
         _close_segment(self._memory)
+        assert not mappings, "memory was freed while a peer maps it"
 
 
 class PeerIpcVector:
@@ -429,10 +448,12 @@ class PeerIpcVector:
         self._memory = shared_memory.SharedMemory(handle.decode())
         # only the creator may unlink the segment
         resource_tracker.unregister(f"/{self._memory.name}", "shared_memory")
-        self.vector = Vector(np.ndarray(length, dtype, self._memory.buf))
+        self.vector = Vector(np.ndarray(length, dtype, self._memory.buf, HEADER_BYTES))
+        _add_mappings(self._memory, 1)
 
     def close(self) -> None:
         del self.vector
+        _add_mappings(self._memory, -1)
         _close_segment(self._memory)
 
 
@@ -450,7 +471,9 @@ def install() -> None:
     cuda, memory = (
         types.ModuleType(f"dsgd_bench.arrays.{name}") for name in ("cuda", "memory")
     )
-    names = "Gpu SideStream finish record_work copy start_copy copy_from_host"
+    names = (
+        "Gpu SideStream finish record_work watch_work copy start_copy copy_from_host"
+    )
     cuda.cupy_version = lambda: "14.2.0"
     cuda.blas = lambda: types.SimpleNamespace(
         matmul=lambda a, b, out, _: np.matmul(a, b, out=out)
