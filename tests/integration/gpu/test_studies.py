@@ -38,11 +38,15 @@ Command = Callable[..., CompletedProcess[str]]
 
 
 def curves(folder: Path) -> Curves:
-    """Return the losses at all evaluation points, by algorithm and device."""
+    """Return each step's losses and the final one, by algorithm and device.
+
+    Evaluation points lie on a grid of times, so their steps differ between devices.
+    """
     actual: Curves = {}
     for path in sorted(folder.glob("*/trace.h5")):
         run = reader.open_trace(path)
-        loss = run["loss_of_mean"].tolist()
+        loss = [*run["loss"].reshape(-1).tolist(), run["loss_of_mean"][-1]]
+        assert len(loss) > 30
         actual[run.trial.algorithm.kind, run.trial.compute.device] = loss
     return actual
 
