@@ -6,6 +6,8 @@ import sets are therefore recorded, and applied again for each of its trials.
 """
 
 import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any
@@ -75,6 +77,19 @@ def allow_tf32(allowed: bool) -> None:
     _find_script_matmul()
     matmul = "high" if allowed else "highest"
     _write_flags(replace(_read_flags(), matmul=matmul, cudnn_tf32=allowed))
+
+
+@contextmanager
+def exact_kernels() -> Iterator[None]:
+    """Use deterministic kernels without TF32, and then restore the script's flags."""
+    earlier, cudnn = _read_flags(), torch.backends.cudnn
+    autotunes, cudnn.benchmark = cudnn.benchmark, False
+    _write_flags(BackendFlags())
+    try:
+        yield
+    finally:
+        _write_flags(earlier)
+        cudnn.benchmark = autotunes
 
 
 @cache  # later calls would see the values that this module has written
