@@ -6,6 +6,7 @@ RCCL, which has NCCL's functions, variables and log.
 """
 
 import atexit
+import ctypes
 import os
 import re
 import socket
@@ -23,6 +24,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from dsgd_bench.arrays.cuda_environment import list_loaded_libraries
 from dsgd_bench.arrays.gpu_platforms import CUDA, likely_platform
 from dsgd_bench.arrays.kernels import address
 from dsgd_bench.io import printing
@@ -32,7 +34,8 @@ SHARING_VERSION = (2, 30, 0)
 """First version that accepts several ranks per GPU, if `SHARING_VARIABLE` is 1."""
 
 WHEELS = ("nvidia-nccl-cu12", "nvidia-nccl-cu13")
-"""Packages that install the same file, ``nvidia/nccl/lib/libnccl.so.2``."""
+WHEEL_LIBRARY = "nvidia/nccl/lib/libnccl.so.2"
+"""NCCL's packages, and the file that both of them install."""
 
 WARNING_POLL_SECONDS = 0.5
 """Interval at which warnings are copied from the captured log to standard error."""
@@ -41,7 +44,23 @@ SIXTEEN_BIT_TYPES = {"float16": 6, "bfloat16": 9}
 """Values of ``ncclDataType_t``; not every version of CuPy names the second one."""
 
 
+@cache
+def _load_wheel() -> None:
+    """Load the installed wheel's NCCL, as PyTorch does, unless another one is loaded.
+
+    CuPy prefers the system's NCCL to a wheel outside the environment's own folder, such
+    as one from a site's module. Ranks would then use another NCCL than the user's DDP.
+    """
+    if likely_platform() is not CUDA or list_loaded_libraries("libnccl.so"):
+        return
+    for name in WHEELS:
+        with suppress(metadata.PackageNotFoundError, OSError):
+            ctypes.CDLL(str(metadata.distribution(name).locate_file(WHEEL_LIBRARY)))
+            return
+
+
 def _binding() -> Any:
+    _load_wheel()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # `load_error` reports a missing library
         from cupy.cuda import nccl

@@ -60,3 +60,15 @@ def test_a_missing_library_is_named_with_its_extra():
         pytest.skip("NCCL is installed on this machine")
     assert diagnostic.endswith("so collectives use IPC or MPI")
     assert "libnccl.so.2 cannot be loaded (pip install nvidia-nccl-cu12" in error
+
+
+@pytest.mark.skipif(Path("/dev/nvidiactl").exists(), reason="this machine has a GPU")
+def test_a_wheel_on_the_path_is_preferred_to_the_systems_library(tmp_path, monkeypatch):
+    """PyTorch loads the wheel's library, so ranks without PyTorch must do so too."""
+    wheel = os.environ["DSGD_BENCH_TEST_NCCL"]
+    expected = request_nccl(wheel)[0]
+    source = ROOT / "tests/support/gpu/mock_nccl.c"
+    flags = "-shared", "-fPIC", "-Wl,-soname,libnccl.so.2"
+    subprocess.run(["cc", *flags, "-o", tmp_path / "libnccl.so.2", source], check=True)
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
+    assert request_nccl(wheel)[0] == expected
