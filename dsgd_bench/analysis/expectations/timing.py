@@ -235,8 +235,9 @@ def check_slow_network(
 ) -> Iterator[ExpectationFinding]:
     """Report that the papers' claims about slow networks are not checked."""
     if any(_has_claim(summary, "slow-network") for summary in summaries):
+        keys = "slowdown.links.bandwidth", "slowdown.links.seconds"
         has_slow_links = any(
-            "links" in summary.trial.slowdown or _has_slow_links(summary)
+            any(map(summary.trial.factors.get, keys)) or _has_slow_links(summary)
             for summary in summaries
         )
         no_links_reason = "the study has no slow links"

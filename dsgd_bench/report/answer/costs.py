@@ -15,7 +15,7 @@ from dsgd_bench.analysis.winners import median_seconds
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.report.answer import main_table, table, winner_grid
 from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.tables.numbers import MISSING, format_range
+from dsgd_bench.report.tables.numbers import MISSING, format_span
 from dsgd_bench.report.tables.table import TableSection
 
 COMMUNICATION = "communication"
@@ -175,10 +175,8 @@ def _describe_gains(columns: Sequence[Column], name: str) -> str:
     for column in columns:
         is_undisturbed = _find_undisturbed(column, columns) is column
         if is_undisturbed and (gain := _find_gain_over_plain(column)):
-            gains.append(f"{gain:.2f}")
-    if not gains or set(gains) == {"1.00"}:
+            gains.append(gain)
+    if all(round(gain, 2) == 1 for gain in gains):
         return ""
-    return (
-        f"Without a slowdown, the best choice is {format_range(gains)} times as fast as"
-        f" {name}."
-    )
+    ratio = format_span(gains, "{:.2f}".format)
+    return f"Without a slowdown, the best choice is {ratio} times as fast as {name}."

@@ -14,7 +14,7 @@ from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer.grid import Column, choose_typical_trial, read_mean_delay
 from dsgd_bench.report.answer.main_table import select_columns
 from dsgd_bench.report.answer.names import capitalize
-from dsgd_bench.report.tables.numbers import TIMES, format_range, format_si
+from dsgd_bench.report.tables.numbers import TIMES, format_si, format_span
 
 LINK_PREFIXES = ("network.name", "network.inter_node.", "slowdown.links.bandwidth")
 """Prefixes of the settings in which the conditions of a scan of link rates differ."""
@@ -251,7 +251,7 @@ def _describe_wins(won: Sequence[Point], scan: Scan, preposition: str) -> str:
     text = f"{join_names(sorted(rivals), 'or')} beats all-reduce"
     results = [point.result for point in won]
     if all(result.speedup and not result.is_bound for result in results):
-        gains = format_range([f"{result.speedup:.1f}" for result in results])
+        gains = format_span([x.speedup or 1 for x in results], "{:.1f}".format)
         text += f" by {gains}{TIMES}"
     text += f" {preposition} {_span(won, scan)}"
     if len(won) == len(scan.points):

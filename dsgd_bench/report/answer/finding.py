@@ -6,7 +6,7 @@ from dsgd_bench.analysis.decision.result import Basis, Outcome
 from dsgd_bench.analysis.metrics.disturbance import DISTURBED
 from dsgd_bench.report.answer import names, race_lines, result_lines
 from dsgd_bench.report.answer.grid import Column
-from dsgd_bench.report.tables.numbers import format_range
+from dsgd_bench.report.tables.numbers import format_span
 
 MAX_PLACES = 2
 """Number of conditions that a sentence names; more are counted."""
@@ -141,10 +141,10 @@ def _name_baseline(columns: Sequence[Column]) -> str:
 def _describe_lead(columns: Sequence[Column]) -> str:
     """Return " by a factor of 1.3"; nothing for an unknown or a tiny lead."""
     results = [column.verdict.result.put_faster_first() for column in columns]
-    factors = [f"{result.speedup or 1:.1f}" for result in results]
-    if "1.0" in factors or any(result.is_bound for result in results):
+    factors = [round(result.speedup or 1, 1) for result in results]
+    if 1 in factors or any(result.is_bound for result in results):
         return ""
-    return f" by a factor of {format_range(factors)}"
+    return f" by a factor of {format_span(factors, '{:.1f}'.format)}"
 
 
 def _describe_gain(columns: Sequence[Column]) -> str:
@@ -152,7 +152,7 @@ def _describe_gain(columns: Sequence[Column]) -> str:
     results = [column.verdict.result for column in columns]
     if any(result.speedup is None or result.is_bound for result in results):
         return "faster than"
-    gains = format_range([f"{result.speedup:.1f}" for result in results])
+    gains = format_span([x.speedup or 1 for x in results], "{:.1f}".format)
     return f"about {gains} times as fast as"
 
 

@@ -5,7 +5,7 @@ arithmetic on infinities.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.analysis.stats.paired import PairedComparison
@@ -80,6 +80,11 @@ def format_range(amounts: Sequence[str]) -> str:
     """Return the range of formatted numbers, "50 to 56", or the only one."""
     ordered = sorted(amounts, key=lambda amount: float(amount.lstrip("<") or 0))
     return " to ".join(dict.fromkeys((ordered[0], ordered[-1])))
+
+
+def format_span(values: Sequence[float], style: Callable[[float], str] = str) -> str:
+    """Return "50 to 56", or one number if both ends look alike in this `style`."""
+    return " to ".join(dict.fromkeys((style(min(values)), style(max(values)))))
 
 
 def format_estimate(estimate: Estimate | None) -> str:

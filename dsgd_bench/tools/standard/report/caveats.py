@@ -77,7 +77,7 @@ def describe_omissions(grid: ResultGrid) -> Iterator[str]:
     ranked_causes = set()
     for situation, form, reason, _ in grid.omitted:
         if form.row not in grid.fixed_batch_cells(situation):
-            cause, _, detail = reason.partition(": ")
+            cause, detail = reason.cause, reason.detail
             where = name_size(situation.size, grid.sizes)
             by_cause[cause].setdefault(form.row, f"on {where} {detail}")
             if any(entry.row == form.row for entry in grid.list_ranked(situation)):

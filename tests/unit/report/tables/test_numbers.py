@@ -46,3 +46,16 @@ def test_formats_speedup_with_its_interval():
 def test_si_value_beyond_the_largest_prefix_has_no_exponent():
     assert numbers.format_si(3.2e12, "bit/s") == "3200 Gbit/s"
     assert numbers.format_si(2.504e9, "B") == "2.5 GB"
+
+
+@pytest.mark.parametrize(
+    ("values", "style", "text"),
+    [
+        ([10, 9, 12], str, "9 to 12"),
+        ([12345.0, 980.0], numbers.format_rounded, "980 to 12,300"),
+        ([0.014, 0.001], numbers.format_percent, "<1 to 1"),
+        ([1.26, 1.31], "{:.1f}".format, "1.3"),
+    ],
+)
+def test_a_span_is_ordered_by_its_values(values, style, text):
+    assert numbers.format_span(values, style) == text
