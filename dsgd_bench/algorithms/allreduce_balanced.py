@@ -82,15 +82,16 @@ def allreduce_balanced(
         shares. They still take part in the all-reduce.
     """
     g = worker.fabric.zeros_like(x)
-    pooled = worker.pooled_batches
-    limit = pooled * max_batch if max_batch else None
+    parts = worker.sample_parts
+    scale = worker.pooled_batches * parts
+    limit = scale * max_batch if max_batch else None
     measured = MeasuredShares(
-        worker.fabric, pooled * worker.batch, limit, worker.state, worker.least_batch
+        worker.fabric, scale * worker.batch, limit, worker.state, worker.least_batch
     )
     averaging = create_buckets(worker, g, buckets) if buckets else None
     while True:
         yield x
-        shares = None if drop_stragglers else measured.shares
+        shares = None if drop_stragglers else [n / parts for n in measured.shares]
         if averaging is None:
             seconds = worker.weighted_gradient(x, out=g, shares=shares)
             worker.fabric.average(g)

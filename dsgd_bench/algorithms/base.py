@@ -156,6 +156,9 @@ class Worker(WorkerDefaults, Protocol):
 class BalancingWorker(Worker, Protocol):
     """The `Worker` of an algorithm that divides each global batch unequally."""
 
+    sample_parts: int = 1
+    """Parts into which the shares may cut a sample, if it stands for several."""
+
     @property
     def batch(self) -> int:
         """Mean number of samples per worker and step."""
@@ -172,7 +175,7 @@ class BalancingWorker(Worker, Protocol):
         self,
         x: Array,
         out: Array,
-        shares: Sequence[int] | None,
+        shares: Sequence[float] | None,
         ready: Callable[[slice], None] | None = None,
     ) -> float:
         """Compute the gradient of this worker's share; return its measured seconds.

@@ -10,10 +10,18 @@ from msgspec import structs
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.own_batch import ACCUMULATION, BATCH
-from dsgd_bench.spec.trial import BudgetSpec
+from dsgd_bench.spec.trial import BudgetSpec, Trial
 
 LARGEST = "largest"
 """The ``study.reference_ranks`` that `study.job_fit` replaces by the largest size."""
+
+
+def count_sample_parts(trial: Trial) -> int:
+    """Return the samples of the imitated model for which one trained sample stands."""
+    is_stand_in = trial.problem.kind == "diluted-digits"
+    if not is_stand_in or trial.compute.mode == "measured":
+        return 1
+    return max(1, int(trial.problem.settings["model_batch"]) // trial.rank_batch)
 
 
 def apply_reference_ranks(values: dict[str, Table], written: Table) -> None:

@@ -7,7 +7,7 @@ bundles keep. A release that adds to `analysis.corrections` increases it.
 from collections.abc import Mapping
 from typing import Any
 
-KEY, CURRENT = "measurement_revision", 6
+KEY, CURRENT = "measurement_revision", 7
 
 RECORDS_WORKLOADS = 5
 """The first revision whose trials have a `workload_record`."""

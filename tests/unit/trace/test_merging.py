@@ -24,7 +24,7 @@ def test_collective_time_is_split_at_last_arrival(finished_trial):
     assert result.provenance == {
         "host": "here",
         "held_out_samples": 0,
-        "measurement_revision": 6,
+        "measurement_revision": 7,
     }
     # rank 0 finishes after one step time and waits for two more
     np.testing.assert_allclose(result["waiting"][0], 2 * STEP_SECONDS, rtol=1e-3)

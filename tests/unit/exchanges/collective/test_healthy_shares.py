@@ -45,11 +45,11 @@ def test_a_step_takes_as_long_as_on_the_healthy_workers(tmp_path):
     assert dispatch.main(["report", str(tmp_path / "study")]) == 0
 
 
-def simulate_trial(ranks, algorithm, factor=0, **compute):
+def simulate_trial(ranks, algorithm, factor=0, problem=None, **compute):
     """Return the verified trace of a run in which rank 0 is `factor` times slower."""
     study = {
         "study": {"ranks": ranks, "budget": {"samples": 576}},
-        "problem": {"kind": "mlp", "batch": 2, "hidden": [4]},
+        "problem": problem or {"kind": "mlp", "batch": 2, "hidden": [4]},
         "optimizer": {"lr": 0.1, "schedule": {"kind": "wsd"}},
         "compute": {"mode": "emulated", "seconds": 1.0, **compute},
         "algorithm": algorithm,
@@ -79,4 +79,21 @@ def test_a_balanced_step_has_finer_shares_and_the_same_model(factor, buckets, sh
     plain = simulate_trial(3, {"kind": "allreduce"}, accumulation=4)
     longest = max(trace["samples"][:, -1] * [factor, 1, 1])
     assert longest == max(shares)
+    assert trace["loss_of_mean"][-1] == pytest.approx(plain["loss_of_mean"][-1], 1e-4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("factor", "accumulation", "buckets"),
+    [(2, 1, 0), (2, 2, 4), (20, 1, 4), (20, 2, 0)],
+)
+def test_a_stand_in_is_balanced_as_finely_as_its_model(factor, accumulation, buckets):
+    problem = {"kind": "diluted-digits", "batch": 2}
+    problem |= {"critical_batch": 50_000, "model_batch": 1000}
+    options = {"problem": problem, "balance_steps": True, "accumulation": accumulation}
+    balanced = {"kind": "allreduce-balanced", "buckets": buckets}
+    trace = simulate_trial(3, balanced, factor, **options)
+    plain = simulate_trial(3, {"kind": "allreduce"}, **options)
+    ideal = accumulation * 3 / (2 + 1 / factor)
+    assert np.nanmedian(trace["duration"]) == pytest.approx(ideal, rel=0.01)
     assert trace["loss_of_mean"][-1] == pytest.approx(plain["loss_of_mean"][-1], 1e-4)
