@@ -54,13 +54,10 @@ def check_tunable(study: Study) -> None:
 
 
 def close(study: Study) -> Study:
-    """Apply `resolve.close` to the forms that a new search has to cover.
-
-    A tuned study has one group size, so it lacks the forms with one worker per node.
-    """
+    """Apply `resolve.close` to the forms that a new search has to cover."""
     trials = []
     for trial in study.trials:
-        if not (trial.cell.is_per_node or trial.cell.is_wide):
+        if not trial.cell.is_wide:
             cell = structs.replace(trial.cell, role="")
             trials.append(structs.replace(trial, cell=cell))
     if any(trial.cell.role for trial in study.trials):

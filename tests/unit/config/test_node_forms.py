@@ -144,10 +144,10 @@ def test_a_study_is_read_again_only_for_nodes_with_other_groups():
     assert not node_forms.fits(study, NodeLayout((), (2, 2)))
 
 
-def test_a_search_leaves_out_the_grouped_forms():
+def test_a_search_has_the_grouped_forms():
     study = read_study("sweep", SMALL | {"study.ranks": 4}, allocation=[2, 2])
     assert list_grouped(study)
-    assert not list_grouped(candidates.close(study))
+    assert len(list_grouped(candidates.close(study))) == len(list_grouped(study))
 
 
 @pytest.mark.parametrize("kind", ["allreduce", "adpsgd", "dasgd", "sgp", "osgp"])
