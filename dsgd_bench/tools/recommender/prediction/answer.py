@@ -44,6 +44,10 @@ def describe_verdict(forecast: Forecast) -> str:
             f"is expected to take {format_duration(seconds.value)}, but may take "
             f"{format_duration(seconds.high)}."
         )
+        if fastest not in forecast.advisable:
+            sentences.append(
+                "Only a formula gives its tokens, so it would need a lead of a fifth."
+            )
     return " ".join(sentences)
 
 

@@ -20,6 +20,7 @@ from dsgd_bench.tools.recommender.prediction.prediction import (
     cautious_factor,
     expected_factor,
     is_benchmark_row,
+    is_from_formula,
 )
 from dsgd_bench.tools.recommender.prediction.search import PlanSearch
 from dsgd_bench.tools.recommender.prediction.step_time import Timer
@@ -79,17 +80,26 @@ class Forecast:
         return [p for p in self.predictions if not p.plan.method.why_only_in_studies]
 
     @property
+    def advisable(self) -> list[Prediction]:
+        """The `runnable` plans, without the rivals that lack the formula's lead."""
+        balanced = [p for p in self.runnable if p.plan.method.balances]
+        limit = min(p.expected_cost for p in (self.baseline, *balanced))
+        return [
+            p for p in self.runnable if p.cost < limit or not is_from_formula(p.factor)
+        ]
+
+    @property
     def leader(self) -> Prediction:
         """The fastest plan that is shown to beat the baseline, or else the baseline."""
-        contenders = (p for p in self.runnable if p.cost < self.baseline.cost)
+        contenders = (p for p in self.advisable if p.cost < self.baseline.cost)
         shown_faster = _by_preference(filter(self.is_faster, contenders))
         return shown_faster[0] if shown_faster else self.baseline
 
     @cached_property
     def recommended(self) -> Prediction:
         """The `leader`, unless another plan beats it throughout its interval."""
-        best = self.leader
-        while better := [p for p in self.runnable if p.dominates(best, self.baseline)]:
+        best, plans = self.leader, self.advisable
+        while better := [p for p in plans if p.dominates(best, self.baseline)]:
             best = _by_preference(better)[0]
         return best
 
@@ -173,7 +183,8 @@ class Predictor:
         for entrant in sorted(
             self._entrants_on(search.cluster), key=lambda e: e.kind not in kinds
         ):
-            to_beat = math.inf if entrant.kind in kinds else found.leader.expected_cost
+            is_needed = entrant.kind in kinds or ALGORITHMS[entrant.kind].balances
+            to_beat = math.inf if is_needed else found.leader.expected_cost
             with suppress(ConfigError):
                 options = self._ranked_options(search, entrant)
                 caution = max(map(_caution, options), default=1.0)
