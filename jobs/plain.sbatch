@@ -4,8 +4,9 @@
 #
 #     sbatch --account=PROJECT --partition=PARTITION jobs/plain.sbatch smoke
 #
-# Request as many ranks as the study's largest trial has; smaller trials use the first
-# ranks. Submit the script again to resume: finished trials are skipped.
+# On GPUs, the sweep runs once, on all nodes of the job. Otherwise, request as many ranks
+# as the study's largest trial has; smaller trials use the first ranks. Submit the script
+# again to resume: finished trials are skipped.
 #SBATCH --job-name=dsgd-bench
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=2
@@ -17,6 +18,15 @@
 #SBATCH --exclusive
 # --exclusive does not include the nodes' memory. If your site limits it by default, pass
 # --mem=0 to sbatch. Other sites refuse every memory option.
+
+# For GPUs, remove one # from each of these lines, which then replace those above. Every
+# GPU needs one rank, with four cores for messages that pass through host memory.
+# `dsgd-bench plan sweep --machine slurm-gpu --nodes N` estimates the time.
+##SBATCH --gpus-per-node=4
+##SBATCH --ntasks-per-node=4
+##SBATCH --cpus-per-task=4
+##SBATCH --distribution=block:block
+##SBATCH --time=04:00:00
 
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library
 

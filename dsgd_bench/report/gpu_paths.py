@@ -1,11 +1,12 @@
 """The wording of each row's path between GPUs, and of its time for staging."""
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 from dsgd_bench.analysis.metrics import gpu_path
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.phrases import join_names
+from dsgd_bench.spec.network import PRESET_SOURCES, PRESETS
 
 PATH_NAMES = {
     gpu_path.NCCL: "NCCL",
@@ -21,6 +22,27 @@ class RowPath(NamedTuple):
     name: str
     path: str | None
     staging: float | None
+
+
+def name_gpu_links(bandwidth: float, ranks_per_node: int) -> str:
+    """Return a preset's links between the GPUs of a node; "" for any other rate."""
+    presets = [PRESETS[x] for x in PRESET_SOURCES if PRESETS[x].ranks_per_node > 1]
+    names = [x.name for x in presets if x.intra_node.bandwidth == bandwidth]
+    if not names or ranks_per_node < 2:
+        return ""
+    link = "PCIe" if "pcie" in names else "NVLink"
+    others = [name for name in ("nvlink-direct", "pcie") if name not in names]
+    return (
+        f"{link} with {bandwidth / 8e9:.0f} GB/s inside a node (for other nodes, "
+        f"--profile {join_names(others, 'or')})"
+    )
+
+
+def describe_gpu_links(settings: Mapping[str, Any]) -> str:
+    """Return that assumption as a sentence, given a trial's flat settings."""
+    bandwidth = settings.get("network.intra_node.bandwidth", 0.0)
+    links = name_gpu_links(bandwidth, settings.get("network.ranks_per_node", 1))
+    return links and f"The simulation assumes {links}."
 
 
 def find_shared_path(runs: Sequence[RunMetrics]) -> str | None:

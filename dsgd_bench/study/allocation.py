@@ -205,7 +205,8 @@ def placement_options(trial: Trial, machine: Machine) -> list[str]:
 def _choose_ranks_per_node(trial: Trial, machine: Machine) -> int:
     """Return the ranks that ``mpiexec`` must be told to put on a node, or else 0."""
     if trial.nodes:
-        return trial.ranks_per_node if trial.nodes > 1 and not requested_tasks() else 0
+        is_requested = sum(requested_tasks()[: trial.nodes]) == trial.mpi_ranks
+        return trial.ranks_per_node if trial.nodes > 1 and not is_requested else 0
     if launcher_hosts.has_host_list(machine):
         ranks, per_node = trial.mpi_ranks, machine.ranks_per_node
         layout = launcher_hosts.place_ranks(machine, ranks, per_node)
@@ -220,7 +221,10 @@ def _choose_ranks_per_node(trial: Trial, machine: Machine) -> int:
 def _srun_options(trial: Trial, machine: Machine) -> list[str]:
     """Return the options of ``srun`` for the first nodes that hold whole workers."""
     if trial.nodes:
-        return [f"--nodes={trial.nodes}"]
+        options = [f"--nodes={trial.nodes}"]
+        if trial.mpi_ranks < sum(requested_tasks()[: trial.nodes]):  # for lack of GPUs
+            options.append(f"--ntasks-per-node={trial.ranks_per_node}")
+        return options
     if any(option.startswith(SRUN_LAYOUT_OPTIONS) for option in machine.launcher):
         return []
     unit, node_sizes = trial.ranks_per_worker, _list_slots(trial, machine)

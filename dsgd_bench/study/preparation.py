@@ -45,6 +45,7 @@ def prepare_study(
     With `fits_job`, the sizes that exceed the enclosing job are skipped. With
     `fits_hardware`, so are a shipped sweep's default sizes at which measured ranks
     would share GPUs or cores, and all but the largest size of a sweep that races.
+    In a job with GPUs, one size that uses them all replaces the default sizes.
     Inside an MPI job, this is collective.
 
     Raises
@@ -54,6 +55,8 @@ def prepare_study(
     """
     problem_cache.forget()
     machine, is_measured = site.machine, site.nodes_of != "network"
+    if fits_hardware and site.nodes_of == "job":
+        study = requested_gpus.use_whole_job(study, site)
     # Before any size is skipped, so that a larger job resumes the same trials.
     study = _fit_critical_batch(study, site)
     study = job_fit.with_reference_ranks(study) if study.has_named_sizes else study

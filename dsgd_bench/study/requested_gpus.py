@@ -3,6 +3,7 @@
 In a job that holds GPUs, a sweep uses them or stops. Elsewhere, it falls back to CPUs.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -88,10 +89,52 @@ def choose_sweep(tables: Table, overrides: Table, path: Path, site: Site) -> Tab
 
 
 def count_default_ranks(site: Site) -> int:
-    """Return the ranks of the sweep for GPUs on a lone host; 0 if a job decides."""
-    is_given = site.rank_nodes or site.machine.node_sizes or _job_holds_gpus(site)
-    is_open = site.nodes_of != "network" and not is_given and _is_on_one_host(site)
-    return max(_count_host_gpus(site), size_fit.MIN_RANKS) if is_open else 0
+    """Return a node's ranks in the sweep for GPUs; 0 if the user has given them."""
+    if site.nodes_of == "network" or site.rank_nodes or site.machine.node_sizes:
+        return 0
+    if _job_holds_gpus(site):
+        is_given = allocation.requested_tasks()
+        return 0 if is_given else allocation.count_job_gpus(site.machine)
+    is_lone_host = _is_on_one_host(site)
+    return max(_count_host_gpus(site), size_fit.MIN_RANKS) if is_lone_host else 0
+
+
+def use_whole_job(study: Study, site: Site) -> Study:
+    """Return a sweep without written sizes on all GPUs of the enclosing job, if any.
+
+    Inside an MPI job, this is collective.
+
+    Raises
+    ------
+    ConfigError
+        If the job has fewer ranks than GPUs.
+    """
+    machine = site.machine
+    tasks = [*Counter(site.rank_nodes).values()] or allocation.batch_allocation(machine)
+    if not (tasks and size_fit.has_unwritten_sizes(study) and _suits_job(study, site)):
+        return study
+    held = allocation.count_job_gpus(machine)
+    tasks = [count_default_ranks(site) or count for count in tasks]
+    if max(tasks) < held and not machine.node_sizes:
+        raise ConfigError(
+            f"the job has {held} GPUs per node, but only "
+            f"{pluralize(max(tasks), 'rank')}: start it with --ntasks-per-node={held}, "
+            f"or add --nodes {len(tasks)} to leave the other GPUs idle"
+        )
+    gpus = _count_host_gpus(site) if site.rank_nodes or not held else held
+    sizes = [min(count, gpus) for count in tasks]
+    if sum(sizes) < size_fit.MIN_RANKS:
+        return study
+    return read_study(study, {"study.nodes": [len(sizes)]}, allocation=sizes)
+
+
+def _suits_job(study: Study, site: Site) -> bool:
+    """Return whether a sweep will run on the GPUs of its job; collective."""
+    if devices := _list_devices(study.tables):
+        return devices == ["cuda"]
+    return _job_holds_gpus(site) or (
+        _host_has_gpus(site) and not _explain_fallback(study, site)
+    )
 
 
 def choose_device(study: Study, site: Site) -> Study:
@@ -204,14 +247,20 @@ def _count_host_gpus(site: Site) -> int:
 
 def _suits_host(study: Study, site: Site) -> bool:
     """Return whether a sweep can use the GPUs of a host; if not, print the reason."""
-    reason = _find_missing_library(study)
-    if not reason and _is_emulated(study):
-        is_fitted = size_fit.has_default_sizes(study)
-        sizes = site.ranks or [0 if is_fitted else x.mpi_ranks for x in study.trials]
-        reason = _explain_cpus(site, max(sizes))
+    reason = _explain_fallback(study, site)
     if reason and not environment.launcher_rank():
         printing.print_stderr(f"dsgd-bench: the sweep runs on CPUs, because {reason}")
     return not reason
+
+
+def _explain_fallback(study: Study, site: Site) -> str:
+    """Return why a sweep cannot use the GPUs of a host, or ""."""
+    reason = _find_missing_library(study)
+    if reason or not _is_emulated(study):
+        return reason
+    is_fitted = size_fit.has_default_sizes(study)
+    sizes = site.ranks or [0 if is_fitted else x.mpi_ranks for x in study.trials]
+    return _explain_cpus(site, max(sizes))
 
 
 def _explain_cpus(site: Site, ranks: int) -> str:

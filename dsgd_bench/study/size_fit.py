@@ -12,6 +12,7 @@ from dsgd_bench.arrays import cuda_environment
 from dsgd_bench.batch import launcher_hosts
 from dsgd_bench.batch.slurm import gpus as slurm_gpus
 from dsgd_bench.config import shipped
+from dsgd_bench.config.cells import gpu_sweep, protocols
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host import placement, provenance
 from dsgd_bench.host.placement import LocalPlacement
@@ -154,6 +155,14 @@ def has_default_sizes(study: Study) -> bool:
     """Return whether a study is a shipped sweep, at sizes that no user wrote."""
     is_shipped = study.path.stem in SWEEPS and shipped.is_shipped_study(study.path)
     return is_shipped and not study.has_named_sizes
+
+
+def has_unwritten_sizes(study: Study) -> bool:
+    """Return whether a study is such a sweep, or a copy that has kept its sizes."""
+    if study.has_named_sizes or not protocols.find(study.tables):
+        return has_default_sizes(study)
+    shipped_ranks = gpu_sweep.read_original()["study"]["ranks"]
+    return bool(study.tables["study"].get("ranks") == shipped_ranks)
 
 
 def has_open_sizes(study: Study) -> bool:

@@ -20,9 +20,6 @@ DIGITS_KEYS = {"kind", "data", "hidden"}
 
 GPT2 = "GPT-2, with 124M parameters and 16,384 tokens per gradient"
 
-H200_SECONDS = 0.045
-"""The time of such a gradient on an H200."""
-
 GPT2_SETTINGS = {
     "compute.parameters": 124_000_000,
     "problem.critical_batch": 2_097_152,
@@ -43,7 +40,7 @@ def read_values(tables: Table, overrides: Table, path: Path) -> Table:
     ConfigError
         If that is not a table.
     """
-    original = _read_original()
+    original = read_original()
     is_original = path.stem == "sweep" and shipped.is_shipped_study(path)
     values = tables.get(ON_GPUS, original[ON_GPUS] if is_original else {})
     values = sweep.merge(values, overrides.get(ON_GPUS, {}))
@@ -55,7 +52,7 @@ def read_values(tables: Table, overrides: Table, path: Path) -> Table:
         model_options.is_plain_sweep(changed)
         and settings.get(("optimizer", "kind"), "sgd") == "sgd"
         and settings.get(("compute", "mode")) == "emulated"
-        and not conditions.writes_size(changed)
+        and ("network", "wire_bytes") not in settings
     )
     large = conditions.LARGE_MESSAGES
     names = sweep.as_list(settings.get((axes.AXES, "slowdowns"), []))
@@ -67,7 +64,7 @@ def read_values(tables: Table, overrides: Table, path: Path) -> Table:
 
 def apply(tables: Table, values: Table) -> Table:
     """Return the tables with the `values` of all keys that are still as shipped."""
-    original = dict(sweep.leaves(_read_original()))
+    original = dict(sweep.leaves(read_original()))
     written = dict(sweep.leaves(tables))
     problem = {k: v for k, v in tables["problem"].items() if k not in DIGITS_KEYS}
     changed = tables | {"problem": problem | {"kind": tables["problem"]["kind"]}}
@@ -79,5 +76,6 @@ def apply(tables: Table, values: Table) -> Table:
     return changed
 
 
-def _read_original() -> Table:
+def read_original() -> Table:
+    """Return the tables of the shipped sweep."""
     return tuned.load_study_file(shipped.STUDIES / "sweep.toml")

@@ -21,8 +21,8 @@ DILUTED_KEYS = {"batch", "dtype", "shards", "recorded", "critical_batch", "model
 EMULATION_KEYS = ("compute.mode", "compute.seconds", "compute.parameters")
 """The overrides that decide how a workload's gradients are timed."""
 
-DIGITS_SECONDS = 0.004
-"""The gradient time of the shipped sweep, which says nothing about another model."""
+DIGITS_SECONDS, H200_SECONDS = 0.004, 0.045
+"""The shipped sweep's gradient times on CPUs and GPUs, which fit no other model."""
 
 SECTIONS = ("problem", "optimizer", "compute", "tune")
 """The tables whose overrides the rules read."""
@@ -103,7 +103,7 @@ def _check_gradient_time(
     Raises
     ------
     ConfigError
-        If that is the time of the sweep's digits.
+        If that is the time of the sweep's digits, or of GPT-2.
     """
     compute, problem = (
         _read_section(tables, "compute"),
@@ -119,7 +119,8 @@ def _check_gradient_time(
     else:
         return []
     protocol = protocols.find_name(_read_section(tables, "tune").get("reuse"))
-    if protocol and compute["seconds"] == DIGITS_SECONDS:
+    is_gpt2 = problem.get("kind") == DILUTED and compute["seconds"] == H200_SECONDS
+    if protocol and (is_gpt2 or compute["seconds"] == DIGITS_SECONDS):
         raise ConfigError(
             f"{subject} needs the time of your model's forward and backward pass on "
             "one batch: add it, as in --gradient-time 87ms"

@@ -9,11 +9,13 @@ from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.decision.result import Basis
 from dsgd_bench.analysis.emulated_model import EmulatedModel, find_emulated_model
 from dsgd_bench.config.cells import gpu_sweep
+from dsgd_bench.config.overrides.model_options import H200_SECONDS
 from dsgd_bench.io.phrases import join_names, pluralize
 from dsgd_bench.report.answer import hardware, table
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.names import capitalize
 from dsgd_bench.report.answer.network import describe_network
+from dsgd_bench.report.gpu_paths import describe_gpu_links
 from dsgd_bench.report.tables.numbers import (
     format_number,
     format_percent,
@@ -140,6 +142,7 @@ def describe_model(columns: Sequence[Column]) -> str:
         subject = f"Each of {len(problems)} problems"
     sentences = [
         hardware.describe(rows) if "protocol" in rows[0].trial.factors else "",
+        describe_gpu_links(rows[0].trial.factors),
         f"{subject} {_describe_gradients(plain or rows)}.",
         _describe_precision(rows),
         _describe_padding(rows, is_partial=bool(plain)),
@@ -268,7 +271,7 @@ def _describe_imitation(rows: Sequence[ConfigSummary], imitation: str) -> str:
     if not all(gpu_sweep.is_gpt2(row.trial.factors) for row in rows):
         return f"To imitate a larger model, it {imitation}."
     seconds = {row.trial.factors.get("compute.seconds") for row in rows}
-    origin = "That time fits an H200; " if seconds == {gpu_sweep.H200_SECONDS} else ""
+    origin = "That time fits an H200; " if seconds == {H200_SECONDS} else ""
     return (
         f"It imitates {gpu_sweep.GPT2}."
         f" {origin}--gradient-time gives the time of your GPUs."

@@ -85,9 +85,9 @@ def test_written_sizes_and_a_single_gpu_get_a_warning(
 @pytest.mark.parametrize(
     ("rank_nodes", "rank_gpus", "expected"),
     [
-        ("aaaaaaaa", "01230123", [2, 4]),
-        ("aaaabbbb", "01230123", [2, 4, 8]),  # also if each rank sees only its own
-        ("aaaabbbb", "01010101", [2, 4]),
+        ("aaaaaaaa", "01230123", [4]),
+        ("aaaabbbb", "01230123", [8]),  # also if each rank sees only its own
+        ("aaaabbbb", "01010101", [4]),
         ("aaaa", "0101", [2]),
     ],
 )
