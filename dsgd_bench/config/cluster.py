@@ -13,12 +13,14 @@ from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.spec.machine import MachineFile
 from dsgd_bench.spec.network import (
+    DEFAULT_GPU_PRESET,
     DEFAULT_PRESET,
     PRESET_SOURCES,
     PRESETS,
     LinkSpec,
     NetworkSpec,
     OperationSpec,
+    with_nvlink,
 )
 from dsgd_bench.spec.schema import did_you_mean
 
@@ -36,11 +38,12 @@ class Cluster:
     Attributes
     ----------
     profile : str or None
-        Name of a preset, or path of a machine profile; None for `DEFAULT_PRESET`.
+        Name of a preset, or path of a machine profile; None for the default.
     bandwidth : float or None
         Bandwidth of all NICs of a node together, in bit/s.
     requests_gpus : bool
-        Whether the machine file requests GPUs.
+        Whether the machine file requests GPUs. Its nodes then have NVLink, unless the
+        profile describes their inside.
     gpu_transport : str
         The machine file's ``gpu.transport``.
     """
@@ -54,7 +57,8 @@ class Cluster:
     @property
     def name(self) -> str:
         """The name of the preset, or the path of the machine profile."""
-        return self.profile or DEFAULT_PRESET
+        default = DEFAULT_GPU_PRESET if self.requests_gpus else DEFAULT_PRESET
+        return self.profile or default
 
     @property
     def has_gpus(self) -> bool:
@@ -91,6 +95,8 @@ class Cluster:
 
     def change_nodes(self, network: NetworkSpec) -> NetworkSpec:
         """Return a network with these ranks and bandwidth, and at most a NIC each."""
+        if self.requests_gpus:
+            network = with_nvlink(network)
         if size := self.ranks_per_node:
             rails = min(network.rails, size)
             network = structs.replace(network, ranks_per_node=size, rails=rails)

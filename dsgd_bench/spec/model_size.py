@@ -64,6 +64,7 @@ DEFAULT_GPU = GpuModel("H100", 989e12, 80e9, 3.35e12)
 PRESET_GPUS = {
     "nvlink-slingshot": GpuModel("GH200", 989e12, 96e9, 4e12),
     "nvlink-efa-a100": GpuModel("A100", 312e12, 80e9, 2e12),
+    "nvlink-direct": GpuModel("A100", 312e12, 80e9, 2e12),
     "cloud-tcp": GpuModel("L40S", 362e12, 48e9, 0.86e12),
 }
 """The GPU of each network preset whose GPU is not like `DEFAULT_GPU`."""

@@ -13,6 +13,7 @@ from dsgd_bench.spec.network import LINK_KEYS, PRESETS, NetworkSpec
 from dsgd_bench.spec.request import ClusterOptions
 
 RANKS, BANDWIDTH = "network.ranks_per_node", "network.inter_node.bandwidth"
+DEVICE = "compute", "device"
 
 
 def settle_network(
@@ -42,6 +43,9 @@ def settle_network(
         cluster = replace(cluster, ranks_per_node=options.gpus_per_node)
     if BANDWIDTH in written_keys:
         cluster = replace(cluster, bandwidth=options.bandwidth)
+    is_benchmark = SIZE in tables
+    if dict(sweep.leaves(written)).get(DEVICE) == "cpu" and not is_benchmark:
+        cluster = replace(cluster, requests_gpus=False)
     own_keys = {key.split(".")[1] for key in sweep.list_keys(tables, NETWORK)}
     has_links = "network.preset" in changed_keys or not own_keys.isdisjoint(LINK_KEYS)
     if has_links and not options.profile:
@@ -55,14 +59,13 @@ def settle_network(
             )
         return cluster, list(overrides)
     # A benchmark has the same forms on every network.
-    is_benchmark = SIZE in tables
     changes_nodes = cluster.ranks_per_node or cluster.bandwidth
     if not (NETWORK in written or (adds_table and changes_nodes and not is_benchmark)):
         return cluster, list(overrides)
 
     added = []
-    if cluster.profile and not has_links:
-        added.append(f'network.preset="{cluster.profile}"')
+    if (cluster.profile or cluster.requests_gpus) and not has_links:
+        added.append(f'network.preset="{cluster.name}"')
     # `Cluster.change_nodes` gives a benchmark its bandwidth.
     keyed = replace(cluster, bandwidth=None) if is_benchmark else cluster
     added += _list_node_keys(keyed, _list_rails(sweep.override(written, added)))

@@ -12,7 +12,6 @@ from dsgd_bench.api.execution import build_request
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files, printing
-from dsgd_bench.spec.network import DEFAULT_PRESET
 from dsgd_bench.spec.request import AnyStudy, ClusterOptions
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.study.loader import read_study
@@ -50,7 +49,7 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
     profile : str or path-like, optional
         Network of the search if the study defines none: a preset or a machine profile.
         The default is the machine file's, or ``profile.json`` if that file exists, or
-        else ``"ethernet-10"``.
+        else ``"ethernet-10"``, or ``"nvswitch"`` if the machine file requests GPUs.
     machine : path-like, optional
         Machine file, which describes the cluster for which the study is tuned.
     out : path-like, optional
@@ -98,7 +97,7 @@ def describe_searches(resolution: Resolution) -> "TuningSetup":
     is_simulated = request.command == "simulate"
     if cluster.profile is None and not networks.has_network(resolution.whole):
         if is_simulated:  # on the network of the trials
-            cluster = replace(cluster, profile=DEFAULT_PRESET)
+            cluster = replace(cluster, profile=cluster.name)
         elif PROBED_PROFILE.is_file():
             cluster = replace(cluster, profile=str(PROBED_PROFILE))
     jobs = request.processes

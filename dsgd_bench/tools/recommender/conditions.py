@@ -122,7 +122,9 @@ class Conditions:
         its bandwidth that they then take.
     machine : str or path-like, optional
         A machine file, or the name of a shipped one, which gives the defaults of
-        `profile`, `gpus_per_node` and `bandwidth`.
+        `profile`, `gpus_per_node`, `bandwidth` and `requests_gpus`.
+    requests_gpus : bool
+        Whether the nodes have NVLink even with an Ethernet or InfiniBand preset.
 
     Raises
     ------
@@ -161,6 +163,7 @@ class Conditions:
     congestion: Fraction = 0.0
     congestion_share: FractionBelowOne = 0.9
     machine: InitVar[str | PathLike[str] | None] = None
+    requests_gpus: bool = False
 
     def __post_init__(
         self, target: float | None, tune_on: str, machine: str | PathLike[str] | None
@@ -306,8 +309,8 @@ def network_of(
     Every GPU of a sharded worker exchanges its own shard, over its own NIC. In any
     other worker, only the first rank communicates.
     """
-    network = networks.resolve_network(given.profile, ranks)
-    network = Cluster(ranks_per_node=given.gpus_per_node).change_nodes(network)
+    cluster = Cluster(None, given.gpus_per_node, requests_gpus=given.requests_gpus)
+    network = cluster.change_nodes(networks.resolve_network(given.profile, ranks))
     if given.ranks_per_worker not in (None, 1):
         allreduce = structs.replace(network.allreduce, ungrouped=True)
         network = structs.replace(network, allreduce=allreduce)
@@ -426,7 +429,8 @@ def _cluster_values(
     per_node = max(cluster.node_sizes, default=1)
     is_one_node = given.nodes == 1 if given.nodes else given.ranks <= per_node
     bandwidth = given.bandwidth if is_one_node else cluster.bandwidth
-    return {"profile": cluster.name, "gpus_per_node": gpus, "bandwidth": bandwidth}
+    values = {"profile": cluster.name, "gpus_per_node": gpus, "bandwidth": bandwidth}
+    return values | {"requests_gpus": cluster.requests_gpus}
 
 
 def _machine_values(given: Conditions) -> dict[str, Any]:

@@ -1,18 +1,24 @@
 """The choice of the sweep for GPUs, at each place where a sweep can run."""
 
 import shlex
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from dsgd_bench.arrays import cuda_environment
-from dsgd_bench.config import read_study, shipped
+from dsgd_bench.config import read_study, shipped, tuned
+from dsgd_bench.config.cells import candidates
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.request import Request
-from dsgd_bench.study import requested_gpus, size_fit
+from dsgd_bench.study import allocation, requested_gpus, size_fit
 from dsgd_bench.study.experiments import read_experiment
 from dsgd_bench.study.resolution import JobFacts, resolve
+from dsgd_bench.tools.recommender.conditions import Conditions
+from dsgd_bench.tools.tuning import study_file, tasks, tuner
+from tests.support.processes.slurm_environment import leave_slurm
 from tests.support.studies.command_requests import resolve_command
 
 pytestmark = pytest.mark.slow
@@ -49,6 +55,25 @@ def set_host(monkeypatch):
         monkeypatch.setattr(size_fit, "list_visible_gpus", lambda: visible)
 
     return set_host
+
+
+@pytest.fixture
+def enter_job(monkeypatch, set_host):
+    """Return a function that enters a Slurm job of three nodes with four GPUs each."""
+
+    def enter_job(tasks):
+        leave_slurm(monkeypatch)
+        set_host(4)
+        job = {"JOB_ID": 7, "JOB_NUM_NODES": 3, "GPUS_PER_NODE": 4}
+        job["TASKS_PER_NODE"] = f"{tasks or 64}(x3)"
+        for name, value in (job | ({"NTASKS": 3 * tasks} if tasks else {})).items():
+            monkeypatch.setenv(f"SLURM_{name}", str(value))
+
+    return enter_job
+
+
+def list_ids(line, **keywords):
+    return set(map(trial_id, read(line, **keywords).trials))
 
 
 def read(line, **keywords):
@@ -97,7 +122,7 @@ def test_plan_needs_no_library_and_has_the_trials_of_submit(set_host):
     [
         ("--gradient-time 90ms", ("cuda", 124_000_000, 0.09, "diluted-digits")),
         ("--set on_gpus.compute.parameters=9999", ("cuda", 9999, *GPT2[2:])),
-        ("--parameters 1M --gradient-time 9ms", ("cuda", 10**6, 0.009, "mlp")),
+        ("--parameters 1M --gradient-time 9ms", ("cuda", 10**6, 0.009, GPT2[3])),
         ("--set problem.hidden=[8]", ("cuda", *DIGITS[1:])),
         ("--slowdowns large-messages", ("cuda", *DIGITS[1:])),
         ("--set compute.device=cpu", DIGITS),
@@ -194,6 +219,119 @@ def test_only_a_machine_file_chooses_it_for_a_simulation(
     study = read(f"simulate sweep --nodes 2 --slowdowns none {options}")
     found = {(trial.compute.parameters, trial.network.rails) for trial in study.trials}
     assert found == {(parameters, rails)}
+
+
+@pytest.mark.parametrize("command", ["submit", "simulate"])
+def test_a_size_and_a_time_each_replace_one_value(command, set_host):
+    set_host()
+    line = f"{command} sweep --machine gpus.toml --nodes 2"
+    keys = (
+        "--set on_gpus.compute.parameters=9_000_000 --set on_gpus.compute.seconds=0.1"
+    )
+    options = "--parameters 9M --gradient-time 100ms"
+    assert list_ids(f"{line} {options}") == list_ids(f"{line} {keys}")
+    with pytest.raises(ConfigError, match="--parameters needs the time"):
+        read(f"{line} --parameters 9M")
+
+
+@pytest.mark.parametrize(
+    ("profile", "name", "inside", "links"),
+    [
+        ("", "nvswitch", 370, 400),
+        ("infiniband-100", "infiniband-100", 370, 100),
+        ("nvlink-direct", "nvlink-direct", 72, 400),
+        ("pcie", "pcie", 12, 400),
+    ],
+)
+def test_a_machine_file_is_one_cluster(profile, name, inside, links):
+    Path("own.toml").write_text(
+        f'profile = "{profile}"\n{Path("gpus.toml").read_text()}'
+    )
+    networks = [Conditions(nodes=2, machine="own.toml").network()]
+    for study in (
+        f"sweep {NARROW} --slowdowns none",
+        f"sweep {NARROW} --slowdowns none --set problem.hidden=[8]",
+        "standard",
+        "smoke",
+    ):
+        line = f"simulate {study} --machine own.toml --nodes 2"
+        networks += [x.network for x in resolve_command(*line.split()).study.trials]
+    assert {
+        (x.name, x.intra_node.bandwidth, x.inter_node.bandwidth, x.rails)
+        for x in networks
+    } == {(name, inside * 8e9, links * 1e9, 1)}
+    assert {x.allreduce.algorithm for x in networks} == {"hierarchical"}
+
+
+def test_written_networks_and_cpus_replace_the_default_of_gpu_nodes():
+    text = shipped.study_file("sweep").read_text()
+    network = 'network = { preset = "nvlink-efa", rails = 2 }'
+    Path("copy.toml").write_text(text.replace("[on_gpus]\n", f"[on_gpus]\n{network}\n"))
+    for study, expected in {
+        "copy.toml": ("nvlink-efa", 2, 2960e9),
+        "sweep --set on_gpus.network.rails=4": ("nvswitch", 4, 2960e9),
+        "sweep --set network.intra_node.bandwidth=1e11": ("nvswitch", 1, 1e11),
+        "sweep --set compute.device=cpu": ("ethernet-10", 1, 80e9),
+    }.items():
+        line = f"simulate {study} --machine gpus.toml --nodes 2 --slowdowns none"
+        network = read(line).trials[0].network
+        assert (network.name, network.rails, network.intra_node.bandwidth) == expected
+
+
+@pytest.mark.parametrize("tasks", [0, 4, 16])
+def test_a_batch_job_gets_one_size_with_all_its_gpus(tasks, enter_job):
+    enter_job(tasks)
+    study = read("run sweep")
+    assert set(map(trial_id, study.trials)) == list_ids(
+        "submit sweep --machine gpus.toml --nodes 3"
+    )
+    srun = Machine(launcher=("srun", "-n", "{ranks}"))
+    options = allocation.placement_options(study.trials[0], srun)
+    assert options == ["--nodes=3", "--ntasks-per-node=4"][: 1 + (tasks > 4)]
+
+
+@pytest.mark.parametrize(
+    ("options", "sizes"),
+    [
+        ("copy.toml", [12]),
+        ("sweep --set problem.hidden=[8]", [12]),
+        ("sweep --nodes 1,2", [4, 8]),
+        ("sweep --ranks 4", [4]),
+        ("edited.toml", [4, 8]),
+        ("sweep --set compute.device=cpu", [2, 4, 8]),
+    ],
+)
+def test_only_written_sizes_leave_gpus_of_a_job_idle(options, sizes, enter_job):
+    text = shipped.study_file("sweep").read_text()
+    Path("copy.toml").write_text(text)
+    Path("edited.toml").write_text(text.replace("[2, 4, 8]", "[4, 8]"))
+    enter_job(0)
+    assert list_sizes(read(f"plan {options} --slowdowns none")) == sizes
+
+
+def test_a_job_with_fewer_ranks_than_gpus_stops(enter_job):
+    enter_job(1)
+    with pytest.raises(ConfigError, match=r"--ntasks-per-node=4, or add --nodes 3"):
+        read("run sweep")
+
+
+def test_a_tuned_study_keeps_the_forms_with_one_worker_per_node():
+    line = (
+        "simulate sweep --machine gpus.toml --set study.ranks=2,8 --slowdowns none,2x"
+    )
+    study = candidates.close(read(f"{line} --set forms.accumulation=[1]"))
+    searches = tasks.search_tasks(study, tuned.tune_options(study.tables))
+    outcomes = [tuner.SearchOutcome(task, task.trial) for task in searches]
+    text = study_file.text("tuned", study_file.tuned_tables(study, outcomes, 1))
+
+    def describe(study):
+        return sorted(
+            (x.algorithm.kind, x.ranks, x.cell.is_per_node, x.slowdown.factor)
+            for x in study.trials
+        )
+
+    assert ("osgp", 2, True, 2) in describe(study)
+    assert describe(read_study(tomllib.loads(text), node_sizes=[4])) == describe(study)
 
 
 def test_a_slow_node_can_be_named():

@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator
 from pathlib import Path
 
+from dsgd_bench.report.gpu_paths import name_gpu_links
 from dsgd_bench.report.tables.numbers import format_si
 from dsgd_bench.spec import machine_profile
 from dsgd_bench.spec.model_size import TOKENS_PER_GPU, format_count
@@ -28,8 +29,8 @@ METHOD = (
     "sample factor k, times the simulated time per token. An interval combines the "
     f"errors of the first two factors with {100 * (MARGIN - 1):.0f} % in the step "
     "times. A plan beats plain PyTorch if the whole interval of its speedup is above "
-    "1; a core algorithm needs only an expected lead, as in the standard benchmark. Of "
-    "these plans, the one with the shortest expected time is recommended, unless "
+    "1; a core algorithm needs an expected lead of a fifth over the best all-reduce. "
+    "Of these plans, the one with the shortest expected time is recommended, unless "
     "another is faster throughout its interval."
 )
 
@@ -127,6 +128,9 @@ def _describe_profile(forecast: Forecast) -> Iterator[str]:
 
 def _assumed(forecast: Forecast) -> Iterator[str]:
     conditions, length = forecast.conditions, forecast.cluster.length
+    network = conditions.network()
+    if links := name_gpu_links(network.intra_node.bandwidth, network.ranks_per_node):
+        yield links
     if not length.tokens:
         yield "a long run of a transformer at a fixed global batch"
         yield "--parameters or --tokens gives its days, and a search of the batch"

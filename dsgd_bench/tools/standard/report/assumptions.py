@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from dsgd_bench.algorithms import BALANCED, BASELINE
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.conditions import name_size
+from dsgd_bench.report.gpu_paths import describe_gpu_links
 from dsgd_bench.report.tables.numbers import format_rounded
 from dsgd_bench.spec.network import PRESETS
 from dsgd_bench.tools.standard.advice import sensitivity
@@ -139,9 +140,11 @@ def describe_minor_limits(advice: Advice, main: Standing) -> Iterator[str]:
     is_stated = _lacks_balancing(advice, main)
     if not is_stated and any(_lacks_balancing(advice, other) for other in others):
         yield UNKNOWN_SEQUENCES
-    network = advice.grid.find_trial(main.situation).factors.get("network.name")
-    if network in PRESETS and size.nodes > 1:
+    settings = advice.grid.find_trial(main.situation).factors
+    if settings.get("network.name") in PRESETS and size.nodes > 1:
         yield NOMINAL_RATE
+    if links := describe_gpu_links(settings):
+        yield links
 
 
 def describe_injected(advice: Advice, main: Standing) -> Iterator[str]:
