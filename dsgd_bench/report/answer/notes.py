@@ -16,13 +16,18 @@ from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.answer.grid import Column
 from dsgd_bench.report.answer.main_table import find_plain
 from dsgd_bench.report.answer.names import capitalize, name_conditions
-from dsgd_bench.report.answer.verdict_reason import find_cause, find_staging, for_answer
+from dsgd_bench.report.answer.verdict_reason import (
+    Cause,
+    find_cause,
+    find_staging,
+    for_answer,
+)
 from dsgd_bench.report.gpu_paths import RowPath, find_shared_path, format_paths
 from dsgd_bench.report.tables.numbers import (
     TIMES,
     format_duration,
     format_number,
-    format_range,
+    format_span,
 )
 from dsgd_bench.spec import communication
 from dsgd_bench.spec.tuning import TOLERANCE
@@ -50,20 +55,21 @@ def list_causes(column: Column) -> list[str]:
     if verdict.result.basis is Basis.SIMULATED_SEEDS:  # one run may have another order
         return []
     leader, rival = verdict.result.leader, verdict.result.put_faster_first().baseline
-    defeats: dict[str, list[tuple[ConfigSummary, str]]] = {}
+    defeats: dict[str, list[tuple[ConfigSummary, Cause]]] = {}
     slower = [x for x in verdict.behind if x is not rival]
     slower.sort(key=median_seconds, reverse=True)
     for loser in filter(None, (rival, *slower)):
         if leader and (cause := find_cause(leader, loser)):
             template = for_answer(cause, loser).template
-            defeats.setdefault(template, []).append((loser, cause.amount))
+            defeats.setdefault(template, []).append((loser, cause))
     clauses = []
     has_forms = sum(row.trial.is_all_reduce for row in verdict.rows) > 1
     plain = find_plain(column) if has_forms else None
     for template, members in defeats.items():
-        losers, amounts = zip(*members, strict=True)
+        losers, causes = zip(*members, strict=True)
+        amounts = format_span([cause.amount for cause in causes], causes[0].style)
         names = join_algorithms(losers, plain)
-        clauses.append(f"{names} {template.format(format_range(amounts))}")
+        clauses.append(f"{names} {template.format(amounts)}")
     return clauses
 
 
@@ -148,7 +154,7 @@ def _describe_gains(columns: Sequence[Column]) -> str:
         small_seconds, seconds = before.get(config.name, inf), median_seconds(config)
         if not (0 < small_seconds < inf and 0 < seconds < inf):
             continue
-        gain = f"{small_seconds / seconds:.1f}"
+        gain = small_seconds / seconds
         if config.trial.is_all_reduce:
             baseline_gains.append(gain)
         else:
@@ -169,7 +175,7 @@ def _describe_gains(columns: Sequence[Column]) -> str:
     text = f"from {small.size} to {large.size} {large.unit}s{condition}"
     for index, (subject, gains) in enumerate(sides):
         verb = "" if index else " sped up"
-        text += f", {subject}{verb} {format_range(gains)}{TIMES}"
+        text += f", {subject}{verb} {format_span(gains, '{:.1f}'.format)}{TIMES}"
     return text
 
 

@@ -5,6 +5,7 @@ where one is charged. Under failures, the goodput is a factor of the time per ep
 reason is the term that contributes most to the difference.
 """
 
+from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
@@ -36,11 +37,12 @@ class Cause(NamedTuple):
     """A verb phrase; causes with the same `template` differ only in their number."""
 
     template: str
-    amount: str = ""
+    amount: float = 0.0
+    style: Callable[[float], str] = format_percent
     is_waiting: bool = False
 
     def __str__(self) -> str:
-        return self.template.format(self.amount)
+        return self.template.format(self.style(self.amount))
 
 
 def for_answer(cause: Cause, loser: ConfigSummary) -> Cause:
@@ -91,18 +93,18 @@ def find_cause(winner: ConfigSummary, loser: ConfigSummary) -> Cause | None:
         all_reduce = loser.compared.median(_final_all_reduce_seconds) or 0.0
         extra = all_reduce - (winner.compared.median(_final_all_reduce_seconds) or 0.0)
         causes += [
-            (samples, Cause(f"needed {{}} {MORE_SAMPLES}", format_number(samples))),
+            (samples, Cause(f"needed {{}} {MORE_SAMPLES}", samples, format_number)),
             (
                 _ratio(median_seconds(loser), median_seconds(loser) - extra),
                 Cause(
-                    "needed {} s for the final all-reduce", format_number(all_reduce)
+                    "needed {} s for the final all-reduce", all_reduce, format_number
                 ),
             ),
         ]
     elif loser.group.first.trial.target:
         samples = _ratio(loser.compared.median(_epochs_without_target), needed)
         template = f"needed more than {{}} {MORE_SAMPLES}"
-        causes.append((samples, Cause(template, format_number(samples))))
+        causes.append((samples, Cause(template, samples, format_number)))
     factor, cause = max(causes, key=lambda each: each[0])
     return cause if factor >= MIN_RATIO else None
 
@@ -115,7 +117,7 @@ def _find_failure_loss(winner: ConfigSummary, loser: ConfigSummary) -> Cause | N
         return None
     largest = max(larger, key=lambda name: own[name] - other.get(name, 0.0))
     template = f"had {{}} % goodput, mainly because of {largest.replace('_', ' ')}"
-    return Cause(template, format_percent(own[GOODPUT]))
+    return Cause(template, own[GOODPUT])
 
 
 def find_costliest_category(
@@ -134,7 +136,7 @@ def find_costliest_category(
     category = max(excess, key=excess.__getitem__)
     if not excess[category] > 0.0:
         return None
-    share = format_percent(loser.group.shares.get(category))
+    share = loser.group.shares[category]
     trial, staging = loser.group.first.trial, find_staging(loser)
     # Staging is timed beside the categories, and counts in these or is hidden.
     is_staging = category in ("transfer", "update", "group") or (
@@ -142,28 +144,28 @@ def find_costliest_category(
     )
     if is_staging and staging > max(MAX_MINOR_STAGING, find_staging(winner)):
         template = "spent {} % of the time staging vectors through host memory"
-        return Cause(template, format_percent(staging))
+        return Cause(template, staging)
     if category == "waiting":
         return _explain_waiting(loser, share)
     is_gradient = category in ("compute", "injected")
     if is_gradient and trial.servers > winner.group.first.trial.servers:
-        serving = format_percent(trial.servers / trial.participants)
+        serving = trial.servers / trial.participants
         return Cause("used {} % of its ranks as servers, not for gradients", serving)
     if category == "compute":
         ratio = _ratio(cost(loser, category), cost(winner, category))
         if ratio >= MIN_RATIO:
             return Cause(
-                f"computed {{}} {TIMES} as long per epoch", format_number(ratio)
+                f"computed {{}} {TIMES} as long per epoch", ratio, format_number
             )
     return Cause(f"spent {{}} % of the time {ACTIVITIES[category]}", share)
 
 
-def _explain_waiting(loser: ConfigSummary, share: str) -> Cause:
+def _explain_waiting(loser: ConfigSummary, share: float) -> Cause:
     trial = loser.group.first.trial
     is_dropping = trial.settings.get(DROP_STRAGGLERS)
     idle = trial.slow_ranks / trial.workers if is_dropping else 0.0
     if idle > loser.group.shares["waiting"] / 2:  # a dropped rank only waits
-        return Cause("left {} % of its ranks idle", format_percent(idle))
+        return Cause("left {} % of its ranks idle", idle)
     awaited = _describe_awaited_ranks(loser)
     return Cause(f"waited {{}} % of the time for {awaited}", share, is_waiting=True)
 

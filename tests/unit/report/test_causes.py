@@ -125,7 +125,7 @@ def test_the_time_that_failures_cost_is_in_the_rest():
 def find_amount(winner, loser):
     """Return the number in the main cause; each test makes it identify the cause."""
     cause = find_cause(*single_verdict(winner, loser).configs)
-    return cause and float(cause.amount)
+    return cause and float(cause.style(cause.amount))
 
 
 @pytest.mark.parametrize(("fast", "slow"), [("sgp", "allreduce"), ("allreduce", "sgp")])
