@@ -19,8 +19,8 @@ from dsgd_bench.report.gpu_paths import describe_gpu_links
 from dsgd_bench.report.tables.numbers import (
     format_number,
     format_percent,
-    format_range,
     format_si,
+    format_span,
 )
 from dsgd_bench.spec.model_size import format_count
 
@@ -54,10 +54,10 @@ def describe_times(columns: Sequence[Column]) -> str:
         measures.append("per epoch")
 
     verb = "simulated" if _is_simulated(rows) else "measured"
-    runs = format_range([str(len(row.compared.runs)) for row in rows])
+    runs = format_span([len(row.compared.runs) for row in rows])
     evidence = f"{verb} once" if runs == "1" else f"medians of {runs} runs {verb}"
     if raced := [row for row in rows if row.is_leader]:
-        runs = format_range([str(len(row.group.runs)) for row in raced])
+        runs = format_span([len(row.group.runs) for row in raced])
         if runs != "1":
             evidence = f"geometric means of {runs} seeds {verb}"
     return (
@@ -104,7 +104,7 @@ def describe_method(columns: Sequence[Column]) -> str:
     estimates = [x for x in compared if x.basis is Basis.SIMULATED_SEEDS]
 
     if estimates:
-        seeds = format_range([str(result.seeds) for result in estimates])
+        seeds = format_span([result.seeds for result in estimates])
         speeds = "simulated speeds" if is_simulated else "measured speeds"
         subject = "One run can be lucky. The results below"
         if any(x.basis is not Basis.SIMULATED_SEEDS and x.speedup for x in compared):
@@ -119,7 +119,7 @@ def describe_method(columns: Sequence[Column]) -> str:
         text = "The results come from measured runs, without any simulation."
     raced = [x for x in compared if x.basis is Basis.RACE and x.interval]
     if raced:
-        seeds = format_range([str(result.seeds) for result in raced])
+        seeds = format_span([result.seeds for result in raced])
         text += (
             f" The best form of each side ran on {seeds} seeds. The intervals have"
             " 95 % confidence, and allow for imperfect learning rates."
@@ -206,7 +206,7 @@ def _describe_tuning(rows: Sequence[ConfigSummary]) -> str:
         text = "The learning rates are untuned"
     epochs = [row.compared.median(lambda run: run.target.epochs) for row in rows]
     if any(epochs):
-        passes = format_range([format_number(count) for count in epochs if count])
+        passes = format_span([count for count in epochs if count], format_number)
         text += f", and the target took {passes} passes over the data"
     return f"{text}."
 
