@@ -79,6 +79,11 @@ def allow_tf32(allowed: bool) -> None:
     _write_flags(replace(_read_flags(), matmul=matmul, cudnn_tf32=allowed))
 
 
+def uses_tf32() -> bool:
+    """Return whether matrix multiplications may use TF32."""
+    return _read_flags().matmul in ("high", "medium")
+
+
 @contextmanager
 def exact_kernels() -> Iterator[None]:
     """Use deterministic kernels without TF32, and then restore the script's flags."""

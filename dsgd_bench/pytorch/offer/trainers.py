@@ -1,0 +1,228 @@
+"""The workload of a ``Trainer`` of Transformers or Lightning, as its training starts.
+
+Only then do its loader, optimizer and DDP wrapper exist. Reading spoils the trainer.
+"""
+
+import importlib
+import math
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import torch
+from torch.utils import data
+
+from dsgd_bench.problems.pytorch.backend_flags import uses_tf32
+from dsgd_bench.problems.pytorch.script_objects import lightning_module
+from dsgd_bench.problems.pytorch.task import logits_of
+from dsgd_bench.problems.pytorch.user_code import UserCode
+from dsgd_bench.problems.pytorch.workload import Workload
+from dsgd_bench.pytorch.offer.step_summary import summarize
+from dsgd_bench.pytorch.offer.workload import TrainerJob
+
+TOLERANCES = {"float32": 0.001, "tf32": 0.01, "bfloat16": 0.03}
+"""The relative difference between two gradients that counts as rounding."""
+
+LIGHTNING_CALLBACKS = (
+    *("GradientAccumulationScheduler", "StochasticWeightAveraging"),
+    *("BaseFinetuning", "ModelPruning"),
+)
+"""Lightning's callbacks that change the training."""
+
+
+class _FirstStepError(Exception):
+    """Ends ``Trainer.train`` before its first update."""
+
+
+def defer_to_fit(model: Any, offer: Callable[[], None]) -> bool:
+    """Let the ``fit`` of a workload's Lightning trainer call `offer`, if it is due."""
+    trainer: Any = model.trainer if isinstance(model, TrainerJob) else None
+    package = lightning_module.find_package(trainer, "Trainer")
+    if not package or trainer.state.fn == "fit":
+        return False
+    callback = importlib.import_module(package).callbacks.LambdaCallback
+    trainer.callbacks.insert(0, callback(on_train_epoch_start=lambda *_: offer()))
+    return True
+
+
+def read_job(offered: Workload, code: UserCode) -> Workload:
+    """Return an ordinary workload; raise `ConfigError` if it would be another job."""
+    if not isinstance(offered.model, TrainerJob):
+        return lightning_module.adapt(offered, code)
+    trainer, changes = offered.model
+    if unknown := changes.keys() - vars(offered).keys():
+        raise code.error(f"has no field {min(unknown)}", "see help(Workload)")
+    transformers = sys.modules.get("transformers")
+    if transformers and isinstance(trainer, transformers.Trainer):
+        return replace(_read_transformers(trainer, changes, code), **changes)
+    is_lightning = lightning_module.find_package(trainer, "Trainer")
+    if is_lightning and trainer.train_dataloader is not None:
+        return replace(_read_lightning(trainer, code), **changes)
+    raise code.error(
+        f"is that of a {type(trainer).__name__}, which has no training to read",
+        "call Workload.of(trainer) just before trainer.train() or trainer.fit()",
+    )
+
+
+def _reject(features: dict[str, object], code: UserCode) -> None:
+    for name, is_used in features.items():
+        if is_used:
+            fault = f"has a Trainer with {name}, which no trial can repeat"
+            raise code.error(fault, "offer the training without that")
+
+
+def _name_precision(is_narrow: bool) -> str:
+    return "bfloat16" if is_narrow else "tf32" if uses_tf32() else "float32"
+
+
+def _read_lightning(trainer: Any, code: UserCode) -> Workload:
+    module, strategy = trainer.lightning_module, type(trainer.strategy).__name__
+    features = {
+        f"a {strategy}": strategy not in ("SingleDeviceStrategy", "DDPStrategy"),
+        # The parent process would wait forever for the result of fit().
+        "spawned ranks": getattr(trainer.strategy, "_start_method", "popen") != "popen",
+        f"the precision {trainer.precision}": trainer.precision[0] not in "b13",
+        "clipping by value": trainer.gradient_clip_algorithm == "value",
+        "several loaders": isinstance(trainer.train_dataloader, dict | list | tuple),
+    }
+    for callback in trainer.callbacks:
+        for name in LIGHTNING_CALLBACKS:
+            if lightning_module.find_package(callback, name):
+                features[f"a {name}"] = True
+        hooks = "on_after_backward", "on_before_optimizer_step"
+        lightning_module.reject_hooks(callback, hooks, code)
+    _reject(features, code)
+    lightning_module.reject_hooks(trainer.datamodule, lightning_module.STEP_HOOKS, code)
+    steps = trainer.estimated_stepping_batches
+    workload = Workload(
+        module,
+        trainer.train_dataloader,
+        optimizer=list(trainer.optimizers),
+        accumulation=trainer.accumulate_grad_batches,
+        precision=_name_precision("16" in trainer.precision),
+        clip=trainer.gradient_clip_val,
+        steps=int(steps) if 0 < steps < math.inf else None,
+    )
+    workload = lightning_module.adapt(workload, code)
+    # A trial's counters stay 0, so the proof rejects a loss that depends on them.
+    trainer.fit_loop.epoch_progress.current.processed = trainer.max_epochs or 1
+    progress = trainer.fit_loop.epoch_loop.automatic_optimization.optim_progress
+    progress.optimizer.step.total.completed = workload.steps or 1
+    if trainer.model is module:
+        return workload
+    trainer.model.module = workload.model  # DDP keeps its buckets and its hook
+    return replace(workload, model=trainer.model)
+
+
+def _read_transformers(
+    trainer: Any, changes: dict[str, Any], code: UserCode
+) -> Workload:
+    given = trainer.args
+    features = {
+        "DeepSpeed or FSDP": trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled,
+        "a divided model": trainer.is_model_parallel or given.parallelism_config,
+        "several GPUs in one process": given.n_gpu > 1,
+    }
+    _reject(features, code)
+    clip = max(given.max_grad_norm, 0)
+    precision = _name_precision(trainer.accelerator.mixed_precision != "no")
+    with code.running(lambda: "starting its Trainer"):
+        batches, buffers = _compute_first_gradient(trainer)
+        error = _match_gradient(trainer, batches, changes.get("loss"))
+    if not error <= TOLERANCES[precision]:
+        raise code.error(
+            f"has another gradient than its Trainer, by {error:.1%}",
+            "give its own or smoothed loss as Workload.of(trainer, loss=...). If the "
+            "batches differ in their number of labels, accept that trials weight them "
+            "equally: set trainer.model_accepts_loss_kwargs = False for the offer",
+        )
+    trainer.model.zero_grad()
+    for buffer, values in buffers:
+        buffer.data = values
+    if vars(trainer.model).pop("_original_forward", None):  # Accelerate's autocast
+        del trainer.model.forward
+    if trainer._signature_columns:  # their order differs between processes
+        trainer._signature_columns.sort()
+
+    loader = trainer.callback_handler.train_dataloader
+    batch, workers = given.per_device_train_batch_size, given.dataloader_num_workers
+    if isinstance(loader.get_sampler(), data.RandomSampler | data.SequentialSampler):
+        options = {"collate_fn": loader.collate_fn, "num_workers": workers}
+        loader = data.DataLoader(loader.dataset, batch, **options)
+    return Workload(
+        trainer.model_wrapped,
+        loader,
+        evaluation_batch=given.per_device_eval_batch_size,
+        optimizer=trainer.optimizer.optimizer,
+        accumulation=given.gradient_accumulation_steps,
+        precision=precision,
+        clip=clip,
+        steps=trainer.state.max_steps,
+    )
+
+
+def _compute_first_gradient(trainer: Any) -> tuple[list[Any], list[Any]]:
+    """Train until the first update; return its batches, and the buffers before it."""
+    from transformers import TrainerCallback
+
+    batches: list[Any] = []
+    buffers: list[Any] = []
+    training_step = trainer.training_step
+
+    def take_seeded_pass(model: Any, inputs: Any, *others: Any) -> Any:
+        if not batches:
+            buffers.extend((buffer, buffer.clone()) for buffer in model.buffers())
+        batches.append(trainer._prepare_inputs(dict(inputs)))
+        torch.manual_seed(len(batches))
+        return training_step(model, inputs, *others)
+
+    def stop(*_: Any, **__: Any) -> None:
+        raise _FirstStepError
+
+    last, callbacks = TrainerCallback(), trainer.callback_handler.callbacks
+    vars(last)["on_pre_optimizer_step"] = stop
+    own = [x for x in callbacks if not type(x).__module__.startswith("transformers.")]
+    callbacks[:] = *own, last  # no logger may start a run
+    trainer.training_step = take_seeded_pass
+    trainer.args.max_grad_norm, trainer.args.eval_on_start = 0, False
+    if trainer.accelerator.scaler:
+        trainer.accelerator.scaler = torch.amp.GradScaler(enabled=False)
+    with suppress(_FirstStepError):
+        trainer.train()
+    return batches, buffers
+
+
+def _match_gradient(trainer: Any, batches: list[Any], loss: Any) -> float:
+    """Give the model its Trainer's scale; return the difference of their gradients."""
+    key = "logits" if loss else "loss"
+
+    def collect() -> torch.Tensor:
+        gradients = [p.grad for p in trainer.model.parameters() if p.grad is not None]
+        return torch.cat(summarize(gradients))
+
+    def repeat() -> torch.Tensor:
+        trainer.model.zero_grad()
+        for seed, batch in enumerate(batches, start=1):
+            torch.manual_seed(seed)
+            output = trainer.model_wrapped(**batch)
+            if loss:
+                value = loss(logits_of(output), batch.get("labels", batch))
+            else:
+                value = output["loss" if isinstance(output, dict) else 0]
+            (value / len(batches)).backward()
+        return collect()
+
+    def scale(_model: Any, _inputs: Any, output: Any) -> None:
+        if not torch.is_tensor(output):
+            output = output[key if isinstance(output, dict) else 0]
+        if output.requires_grad:
+            output.register_hook(lambda gradient: factor * gradient)
+
+    wanted, found = collect(), repeat()
+    # If a model ignores num_items_in_batch, Trainer sums over batches and ranks.
+    if (factor := round(float(wanted.norm() / found.norm()))) > 1:
+        trainer.model.register_forward_hook(scale)
+        found = repeat()
+    return float((wanted - found).norm() / wanted.norm())
