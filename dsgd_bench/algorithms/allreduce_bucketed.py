@@ -59,6 +59,7 @@ def allreduce_bucketed(
     *,
     bucket_bytes: LargePositiveInt = 256 * 1024,
     buckets: NonNegativeInt = 0,
+    first_bucket_bytes: NonNegativeInt = 0,
 ) -> Steps:
     """Yield the model before the first step and after every step.
 
@@ -74,9 +75,12 @@ def allreduce_bucketed(
     buckets : int
         If positive, `bucket_bytes` is ignored, and a bucket is full at the model's size
         divided by this number. Layers are not split, so there may be fewer buckets.
+    first_bucket_bytes : int
+        If positive, the size at which a step's first bucket is full. DDP's has 1 MiB.
     """
     g = worker.fabric.zeros_like(x)
     averaging = create_buckets(worker, g, buckets, bucket_bytes)
+    averaging.first_bytes = first_bucket_bytes
     while True:
         yield x
         with averaging as ready:

@@ -176,6 +176,7 @@ def _describe_row(family: str, trial: TrialInfo) -> tuple[str, ...]:
     parts = [kind]
     for part in trial.label.split(", ")[1:]:
         is_chosen = part == width or part.startswith("buckets ")
+        is_chosen |= trial.cell.is_plain_ddp and "bucket_bytes " in part
         if not (
             part.startswith(ACCUMULATION_PART) or (is_chosen and part not in written)
         ):

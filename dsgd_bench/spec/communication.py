@@ -14,6 +14,9 @@ CommunicationDtype = Literal["float32", "bfloat16", "float16"]
 FULL_PRECISION = "float32"
 """The default, with which vectors travel as they are, even those of float64."""
 
+DDP_FIRST_BUCKET_BYTES, DDP_BUCKET_BYTES = 2**20, 25 * 2**20
+"""The default sizes of DDP's first bucket, and of each later one."""
+
 CODEC_ONLY = ("int4", "sign", "topk", "stride")
 """The formats that only the setting ``codec`` offers."""
 

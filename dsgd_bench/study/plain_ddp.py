@@ -29,6 +29,9 @@ def add(condition: Sequence[Trial], tables: Table) -> list[Trial]:
         return list(condition)
     plain = _build_trial(baselines, tables)
     job = _describe_job(plain)
+    if job:
+        plain, *other_buckets = _list_bucket_forms(plain)
+        condition = [*condition, *other_buckets]
 
     candidates: dict[str, Trial] = {}
     for given in plain, *condition:
@@ -77,6 +80,21 @@ def _build_trial(baselines: Sequence[Trial], tables: Table) -> Trial:
         own = {k: x for k, x in settings.items() if k in own_batch.REPLACED_KEYS}
         algorithm = build_algorithm(OVERLAPPED_BASELINE, own)
     return structs.replace(first, algorithm=algorithm, compute=compute)
+
+
+def _list_bucket_forms(trial: Trial) -> list[Trial]:
+    """Return a trial with DDP's buckets, and then itself if its own may be faster."""
+    if trial.compute.parameters or (trial.network and trial.network.wire_bytes):
+        return [trial]  # the messages are not those of the user's model
+    problem = problem_cache.outline_problem(trial)
+    first, later = extras_of(problem).workload_settings.bucket_lengths
+    own, width = trial.algorithm.settings, problem.dtype.itemsize
+    sizes = {"first_bucket_bytes": first * width, "bucket_bytes": later * width}
+    settings = {**own, **sizes, "buckets": 0}
+    algorithm = structs.replace(trial.algorithm, settings=settings)
+    plain = structs.replace(trial, algorithm=algorithm)
+    is_one_bucket = own["bucket_bytes"] >= problem.dimension * width
+    return [plain] if is_one_bucket and not own["buckets"] else [plain, trial]
 
 
 def _describe_job(plain: Trial) -> JobSpec | None:

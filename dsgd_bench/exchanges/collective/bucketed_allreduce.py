@@ -137,6 +137,8 @@ class BucketedAllReduce(GradientBuckets):
     ----------
     scale : float
         The factor that turns the result into the mean; 1 unless `may_sum`.
+    first_bytes : int
+        If positive, the size at which the first bucket of an average is full.
     source : Array or None
         If set, the slices of the current average are in this vector. Each piece is
         copied as it starts, so the link does not wait for the copy of a large layer.
@@ -149,12 +151,14 @@ class BucketedAllReduce(GradientBuckets):
         self._reducing, self.scale = nonblocking_reduction(fabric, may_sum=may_sum)
         self._fabric, self._nbytes = fabric, nbytes
         self._pending: list[AbstractContextManager[None]] = []
+        self.first_bytes = 0
         self.source: Array | None = None
 
     def _start_buckets(self, *, is_last: bool) -> None:
         start, stop = self.ready_from, self._started_from
         nbytes = (stop - start) * self._x.itemsize
-        if nbytes < self._nbytes and not is_last:
+        is_first = self.first_bytes and stop == self._x.size
+        if nbytes < (self.first_bytes if is_first else self._nbytes) and not is_last:
             return
         self._started_from = start
         if sixteen_bit(self._fabric):

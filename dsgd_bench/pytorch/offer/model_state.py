@@ -5,6 +5,7 @@ from typing import Any
 
 import torch
 
+from dsgd_bench.problems.pytorch.ddp_buckets import find_bucket_lengths
 from dsgd_bench.problems.pytorch.precision import classify_messages
 from dsgd_bench.problems.pytorch.script_objects import traits
 from dsgd_bench.pytorch.offer import pickler
@@ -32,6 +33,7 @@ def read(model: torch.nn.Module) -> dict[str, Any]:
             hooks += [(parameter, method, hook) for hook in table.values()]
     script = traits.ScriptTraits(
         messages=classify_messages(model),
+        bucket_lengths=find_bucket_lengths(model),
         autotunes=torch.backends.cudnn.benchmark,
         uses_gpu=torch.cuda.is_initialized(),  # type: ignore[no-untyped-call]
     )

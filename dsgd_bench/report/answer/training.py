@@ -90,8 +90,9 @@ def _format_row(config: ConfigSummary, column: Column) -> list[str]:
     ranks = pluralize(config.trial.ranks, "rank")
     condition = f" with {column.phrase}" if column.phrase else ""
     heading = f"Changes to your DDP script for {config.name} on {ranks}{condition}:"
-    lines = format_comment(heading) + training_code.format_code(config.group.first)
     plain = training_factors.find_plain_ddp(column.verdict)
+    lines = format_comment(heading)
+    lines += training_code.format_code(config.group.first, plain and plain.trial)
     for sentence in training_factors.describe_factors(config, plain):
         lines += format_comment(sentence)
     return lines

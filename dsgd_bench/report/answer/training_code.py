@@ -6,6 +6,7 @@ from dsgd_bench.config import training_call
 from dsgd_bench.config.rate_scaling import MUON, MUON_DEFAULTS
 from dsgd_bench.config.training_call import format_comment
 from dsgd_bench.spec import communication
+from dsgd_bench.spec.argument_types import MIB
 from dsgd_bench.spec.forms import DROP_STRAGGLERS
 from dsgd_bench.spec.trial import AlgorithmSpec
 
@@ -17,8 +18,8 @@ WIDEN_TRAINABLE = (
 )
 
 
-def format_code(run: RunMetrics) -> list[str]:
-    """Return the changes to the script's code; ``...`` stands for its loop."""
+def format_code(run: RunMetrics, plain: TrialInfo | None = None) -> list[str]:
+    """Return the changes to the script of `plain` DDP; ``...`` stands for its loop."""
     trial, job = run.trial, run.trial.cell.job
     settings = list_settings(trial)
     # The user's DDP trains the weights in their own types, and sends those types.
@@ -31,9 +32,10 @@ def format_code(run: RunMetrics) -> list[str]:
     batch = trial.factors["problem.batch"]
     if uses_ddp(trial):
         lines += _describe_dropped_ranks(trial)
-        return lines + training_call.format_ddp_changes(
+        lines += training_call.format_ddp_changes(
             form, batch, trial.accumulation, has_peers=trial.ranks > 1
         )
+        return lines + (_describe_buckets(run, plain) if job else [])
 
     # With equal shares of the data, every rank would wait for the straggler at the end.
     has_straggler = bool(trial.slow) and not trial.random_slowdown
@@ -47,6 +49,23 @@ def format_code(run: RunMetrics) -> list[str]:
         has_sampler=has_straggler and can_shift_work,
         max_grad_norm=trial.training.optimizer.clip if trial.training else 0.0,
     )
+
+
+def _describe_buckets(run: RunMetrics, plain: TrialInfo | None) -> list[str]:
+    """Return DDP's argument for a trial's buckets, if they are smaller than its own."""
+    trial, model_bytes = run.trial, run.traffic.model_bytes
+    nbytes = trial.settings.get("bucket_bytes", model_bytes)
+    if count := trial.settings.get("buckets"):
+        nbytes = model_bytes / count
+    limit = communication.DDP_BUCKET_BYTES
+    if plain and plain.settings.get("first_bucket_bytes"):
+        limit = plain.settings["bucket_bytes"]
+    if trial.cell.is_plain_ddp or not 0 < nbytes < min(limit, model_bytes):
+        return []
+    job = trial.cell.job
+    if job and job.messages == "16-bit" and _describe_widening(run):
+        nbytes /= 2  # DDP counts the bytes of the script's weights
+    return [f"# Give DDP bucket_cap_mb={float(f'{nbytes / MIB:.3g}'):g}."]
 
 
 def _describe_widening(run: RunMetrics) -> list[str]:

@@ -1,5 +1,6 @@
 """Plain DDP is the user's job: its precision, messages, accumulation and optimizer."""
 
+import math
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,57 @@ def test_plain_ddp_sends_what_the_users_ddp_sends(change, messages, precision):
     assert {x.compute.precision for x in trials} == {precision}
     plain = [trial for trial in trials if trial.cell.is_plain_ddp]
     assert list(map(is_narrow, plain)) == [messages == "16-bit"] * 4
+
+
+def test_plain_ddp_has_ddps_buckets_beside_the_forms_with_smaller_ones():
+    write_model("model[0] = nn.Embedding(100_000, 8)")
+    study = prepare({"study.ranks": 2})
+    found = {}
+    for trial in read_experiment(study).candidates:
+        if trial.algorithm.kind == "allreduce-bucketed":
+            settings = trial.algorithm.settings
+            sizes = settings["first_bucket_bytes"], settings["bucket_bytes"]
+            found.setdefault(trial.cell.is_plain_ddp, set()).add(sizes)
+    assert found == {True: {(2**20, 25 * 2**20)}, False: {(0, 2**18)}}
+
+
+@pytest.mark.parametrize("dtype", ["float32", "bfloat16"])
+@pytest.mark.parametrize(
+    "options", [{}, {"bucket_cap_mb": 0.7}, {"find_unused_parameters": True}]
+)
+def test_the_first_bucket_is_the_one_that_ddp_sends(options, dtype):
+    dtype, distributed, sent = getattr(torch, dtype), torch.distributed, []
+
+    def record(_, bucket):
+        sent.append(bucket.buffer().numel())
+        future = torch.futures.Future()
+        future.set_result(bucket.buffer())
+        return future
+
+    layers = [torch.nn.Linear(256, 256, bias=False, dtype=dtype) for _ in range(21)]
+    distributed.init_process_group(
+        "gloo", store=distributed.HashStore(), rank=0, world_size=1
+    )
+    try:
+        wrap = torch.nn.parallel.DistributedDataParallel
+        model = wrap(torch.nn.Sequential(*layers), **options)
+        model.register_comm_hook(None, record)
+        for _ in range(2):  # DDP forms its buckets after the first step
+            sent.clear()
+            model(torch.ones(256, dtype=dtype)).sum().backward()
+    finally:
+        distributed.destroy_process_group()
+    from dsgd_bench.problems.pytorch.ddp_buckets import find_bucket_lengths
+
+    total, expected = 21 * 256**2, []
+    first, later = find_bucket_lengths(model)
+    while sum(expected) < total:
+        whole_layers = math.ceil((later if expected else first) / 256**2) * 256**2
+        expected.append(min(whole_layers, total - sum(expected)))
+    if "find_unused_parameters" in options:  # its last bucket holds 1 MiB
+        assert (sent[0], len(sent)) == (expected[0], 2)
+    else:
+        assert sent == expected
 
 
 @pytest.mark.parametrize(

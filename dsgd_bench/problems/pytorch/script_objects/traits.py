@@ -15,6 +15,7 @@ class ScriptTraits(NamedTuple):
     messages: Messages | None = None
     autotunes: bool = False
     uses_gpu: bool = False
+    bucket_lengths: tuple[int, int] | None = None
 
 
 def read_traits(model: torch.nn.Module) -> ScriptTraits:

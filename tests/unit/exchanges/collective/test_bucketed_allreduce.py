@@ -55,7 +55,7 @@ def test_models_match_unbucketed_all_reduce(
         )
 
 
-def count_buckets(nbytes: int, buckets: int = 0) -> float:
+def count_buckets(nbytes: int, buckets: int = 0, first: int = 0) -> float:
     """Return the messages of a step with one hidden layer: 9 x 8 + 8, 8 x 10 + 10."""
 
     def work(fabric: Fabric) -> RankRecord:
@@ -63,6 +63,7 @@ def count_buckets(nbytes: int, buckets: int = 0) -> float:
             data="generated", samples=1024, features=9, hidden=(8,), dtype="float64"
         )
         settings = {"bucket_bytes": nbytes, "buckets": buckets}
+        settings["first_bucket_bytes"] = first
         return run_rank(
             fabric, "allreduce-bucketed", problem=problem, settings=settings
         )
@@ -79,6 +80,11 @@ def test_number_of_buckets_replaces_their_size() -> None:
 def test_layers_share_a_bucket_until_it_is_full() -> None:
     assert count_buckets(8 * 90) == 2
     assert count_buckets(8 * 90 + 1) == 1
+
+
+def test_the_first_bucket_can_have_its_own_size() -> None:
+    assert count_buckets(10**9, first=8 * 90) == 2
+    assert count_buckets(1, first=8 * 90 + 1) == 1
 
 
 def step_times(kind: str, transfer: float, **options: Any) -> np.ndarray:

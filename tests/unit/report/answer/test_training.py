@@ -217,6 +217,36 @@ def test_16_bit_weights_change_only_for_a_rival(kind, remedy, expected):
     assert expected in code if expected else "hook" not in code
 
 
+@pytest.mark.parametrize(
+    ("settings", "megabytes", "own_cap", "messages", "expected"),
+    [
+        ({"buckets": 8}, 4, 25, "float32", ["0.5"]),
+        ({"buckets": 8}, 4, 25, "16-bit", ["0.25"]),
+        ({}, 4, 25, "float32", ["0.25"]),
+        ({"buckets": 8}, 400, 100, "float32", ["50"]),
+        ({"buckets": 8}, 400, 25, "float32", []),
+        ({"buckets": 8}, 4, 0.5, "float32", []),
+        ({"buckets": 1}, 4, 25, "float32", []),
+    ],
+)
+def test_only_smaller_buckets_than_those_of_the_users_ddp_are_printed(
+    settings, megabytes, own_cap, messages, expected
+):
+    kind, job = {"kind": "allreduce-bucketed"}, JobSpec(messages=messages)
+    sizes = {"first_bucket_bytes": 2**20, "bucket_bytes": int(own_cap * 2**20)}
+    (plain,) = with_cell(make_row(kind | sizes, 2.0, {}), job=job, is_plain_ddp=True)
+    (best,) = with_cell(make_row(kind | settings, 1.0, {}), job=job)
+
+    def print_caps(run):
+        traffic = replace(run.traffic, model_bytes=megabytes * 2**20)
+        origin = structs.replace(run.origin, workload_caveats=["call model.float()"])
+        run = replace(run, traffic=traffic, origin=origin)
+        code = "\n".join(training_code.format_code(run, plain.trial))
+        return re.findall(r"# Give DDP bucket_cap_mb=(.*)\.", code)
+
+    assert (print_caps(best), print_caps(plain)) == (expected, [])
+
+
 def test_a_factor_on_the_rate_names_the_warm_up_with_which_it_was_found():
     warm_up = {"optimizer.schedule.warmup": 0.1}
     assert all("has a warm-up, as in the sweep" in x for x in print_race(**warm_up))
