@@ -141,8 +141,6 @@ class Trainer(Trainer):
         return smoothed(model(**inputs).logits, inputs["labels"])
 """
 PADDED = "use_llama()\nfor n, x in enumerate(rows): x['labels'][2 + n // 3 :] = -100"
-    "use_llama()\nfor n, row in enumerate(rows): row['labels'][2 + n // 3 :] = -100"
-)
 ANNEALED = """
 step = Task.training_step
 Task.training_step = lambda self, *x: step(self, *x)["loss"] * (1 + self.current_epoch)
