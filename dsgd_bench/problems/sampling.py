@@ -15,6 +15,14 @@ from dsgd_bench.problems.base import Evaluation
 
 Losses = NDArray[np.float64]
 
+MIN_EVALUATED_BATCHES = 8
+"""The fewest recorded batches in an evaluation; their rows may be single tokens."""
+
+
+def count_batches(sample: int, rows: int) -> int:
+    """Return the size of an evaluation whose samples are recorded batches of `rows`."""
+    return max(sample // rows, MIN_EVALUATED_BATCHES) if sample and rows > 1 else sample
+
 
 def draw_subsample(
     samples: int, subsample_size: int, seed: int

@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 from dsgd_bench.errors import ConfigError, DsgdError
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch.memory import is_out_of_gpu_memory
+from dsgd_bench.problems.pytorch.script_objects.devices import GpuRedirection
 
 _MISSING_GPU = re.compile(
     r"not compiled with CUDA|no NVIDIA driver|No (CUDA|HIP) GPUs"
@@ -21,6 +22,7 @@ class UserCode:
     def __init__(self, name: str, file: str, key: str = "workload") -> None:
         self._name, self._file, self._key = name, file, key
         self.project = loader.running(name)
+        self.redirection: GpuRedirection | None = None
 
     def error(self, fault: str, remedy: str) -> ConfigError:
         """Return an error that names the workload."""
@@ -33,7 +35,7 @@ class UserCode:
     ) -> Iterator[None]:
         """Enter the workload's project; turn an exception into a `ConfigError`."""
         try:
-            with self.project:
+            with self.project, self.redirection or nullcontext():
                 yield
         except (DsgdError, MemoryError):
             raise

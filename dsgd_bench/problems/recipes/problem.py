@@ -6,7 +6,7 @@ ResNet-50  as in P. Goyal et al., "Accurate, large minibatch SGD: training Image
 ResNet-20  as in K. He et al., arXiv:1512.03385, section 4.2
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -197,10 +197,6 @@ class ImageProblem(TorchProblem):
             self.mixed_precision = describe_mixed_precision(autocast, has_images=True)
         super().__init__("images", None, seed=seed, dtype=dtype, device=device)
         self.data_bytes = data.train.nbytes + data.validation.nbytes
-
-    def autotune_for(self, batch_sizes: Collection[int]) -> None:
-        """Let cuDNN time its kernels in the first gradient of each of these sizes."""
-        self._autotuning.batch_sizes = batch_sizes
 
     def _build_task(self, *_: object) -> Task:
         seed_generators(self._seed)

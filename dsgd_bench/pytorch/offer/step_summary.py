@@ -38,7 +38,8 @@ def draw_gradients(shapes: Sequence[Any], number: int) -> Iterator[torch.Tensor]
     """
     generator = torch.Generator().manual_seed(number)
     for shape in shapes:
-        yield torch.randn(shape, generator=generator, dtype=torch.float32).mul_(0.01)
+        values = torch.empty(shape, dtype=torch.float32, device="cpu")
+        yield values.normal_(0, 0.01, generator=generator)
 
 
 def summarize(tensors: Iterable[torch.Tensor]) -> list[torch.Tensor]:

@@ -3,10 +3,11 @@
 import gc
 import multiprocessing
 import os
+import re
 import signal
 import subprocess
 import sys
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
@@ -42,8 +43,11 @@ LAUNCHER_VARIABLES = {
     *environment.WORLD_SIZE_VARIABLES,
 }
 
-HOST_BATCH, HOST_SECONDS = 2, 60
-"""Limits on the step of a GPU's job, if it must be taken on the CPU."""
+NAMES_DEVICE = re.compile(r"cuda|\bgpu|cpu|device|memory", re.IGNORECASE)
+"""Finds the errors on the CPU that a job need not have on a GPU."""
+
+HOST_BATCH, HOST_SECONDS = 2, 120
+"""Limits on the CPU, for the batch of a GPU's job, and for the CPU time per thread."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -101,12 +105,11 @@ def observe(offered: Workload, saved: Workload, source: Path) -> Observation:
         precisions = ["bfloat16", "float32"]
     # The script's loader reads only the first of several ranks' joined datasets.
     is_recorded = find_obstacle(offered.train)
+    own = saved.train if is_recorded else live_job.as_loader(offered).dataset
     order = Order(
         source=str(source),
         batch=saved.batch or 2,
-        samples=len(
-            saved.train if is_recorded else live_job.as_loader(offered).dataset
-        ),
+        samples=len(own),
         precisions=precisions,
         dtype="float64" if parameter.dtype == torch.float64 else "float32",
         gpu=parameter.device.index if parameter.device.type == "cuda" else None,
@@ -115,28 +118,25 @@ def observe(offered: Workload, saved: Workload, source: Path) -> Observation:
     result, log = source.with_suffix(".result"), source.with_suffix(".log")
     result.unlink(missing_ok=True)
     launch = _read_launch_environment()
-    folder = launch.get("PWD", "")  # PYTHONPATH may be relative to it
+    folder = Path(launch.get("PWD", "."))  # PYTHONPATH may be relative to it
     with log.open("wb") as file:
         process = subprocess.run(
             [sys.executable, "-P", "-m", __name__, msgspec.json.encode(order)],
             env=launch,
-            cwd=folder
-            if Path(folder).is_absolute() and Path(folder).is_dir()
-            else None,
+            cwd=folder if folder.is_dir() else None,
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=file,
             check=False,
         )
-    if not result.exists():
+    if process.returncode not in (0, -signal.SIGPROF) or not result.exists():
         lines = log.read_text(errors="replace").strip().splitlines()
         failure = f"its process ends with status {process.returncode}"
         return Observation(failure=" after ".join([failure, *map(repr, lines[-1:])]))
     seen = Observation(**torch.load(result, weights_only=True))
     changed = {name for name, _ in os.environ.items() ^ launch.items()}
-    return replace(
-        seen, variables=sorted(changed - LAUNCHER_VARIABLES - {*seen.variables})
-    )
+    seen.variables = sorted(changed - LAUNCHER_VARIABLES - set(seen.variables))
+    return seen
 
 
 def _read_launch_environment() -> dict[str, str]:
@@ -250,18 +250,16 @@ def _main(order: Order) -> None:
     result = Path(order.source).with_suffix(".result")
     obstacle = "" if order.gpu is None else _find_gpu_obstacle(order.gpu)
     if obstacle:
-        late = Observation(obstacle=obstacle, failure="it takes too long")
-        torch.save(vars(late), result)
-        signal.alarm(HOST_SECONDS)
-        order = msgspec.structs.replace(
-            order,
-            gpu=None,
-            batch=min(order.batch, HOST_BATCH),
-            precisions=order.precisions[-1:],
-        )
+        batch, last = min(order.batch, HOST_BATCH), order.precisions[-1:]
+        order = msgspec.structs.replace(order, gpu=None, batch=batch, precisions=last)
+    if order.gpu is None:  # the timer ends the process, and this result remains
+        late = "a step takes too long on the CPU"
+        torch.save(vars(Observation(obstacle=obstacle or late, failure=late)), result)
+        signal.setitimer(signal.ITIMER_PROF, HOST_SECONDS * torch.get_num_threads())
     seen = _try_precisions(order)
-    signal.alarm(0)
-    seen.obstacle = seen.obstacle or obstacle
+    signal.setitimer(signal.ITIMER_PROF, 0)
+    if obstacle and (seen.step or NAMES_DEVICE.search(seen.failure)):
+        seen.obstacle = obstacle
     launch = _read_launch_environment()
     seen.variables = [name for name, _ in os.environ.items() ^ launch.items()]
     torch.save(vars(seen), result)
