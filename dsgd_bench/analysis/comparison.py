@@ -310,14 +310,15 @@ def is_reference(kind: str) -> bool:
 def _references(groups: Sequence[RunGroup]) -> list[RunGroup]:
     """Return the reference algorithm's configurations with the smallest groups.
 
-    A benchmark that predicts hours has none, because throughput does not rank its rows.
-    Nor has a race, which has its own test, and cuts the runs of its challengers short.
+    A benchmark that predicts hours and ``--timing-only`` have none, because throughput
+    does not rank their rows. Nor has a race, which has its own test, and cuts the runs
+    of its challengers short.
     """
     candidates = [
         group
         for group in groups
         if group.first.trial.is_reference and not has_hours(group.first.trial)
-        if not group.is_raced
+        if not (group.is_raced or group.first.trial.is_timing_only)
     ]
     candidates = [group for group in candidates if _recovers_best(group, candidates)]
     return [

@@ -120,6 +120,14 @@ OPTIONS = {
         dest="set",
         const="measure.save_models=true",
     ),
+    "--timing-only": _row(
+        "run simulate submit plan",
+        "measure the cluster in minutes: time a few steps of each algorithm in every "
+        "condition and size, and train nothing to a target",
+        action="append_const",
+        dest="set",
+        const="study.timing_only=true",
+    ),
     "--compute-from": _row(
         "simulate",
         f"resample gradient times from the {TRACE} of a measured run (default: the "

@@ -190,7 +190,7 @@ REPORT_OPTIONS = (
 HELP_GROUPS = {
     "the sweep": (
         *("--algorithms", "--slowdowns", "--nodes", "--contenders", "--confirm"),
-        *("--probe-forms", "--add", "--add-set"),
+        *("--timing-only", "--probe-forms", "--add", "--add-set"),
     ),
     "your model (--batch, --parameters and --gradient-time also take a list)": (
         *("--workload", "--optimizer", "--batch", "--target-steps", "--precision"),

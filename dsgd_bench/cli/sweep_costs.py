@@ -54,7 +54,7 @@ def summarize(
     """
     first = study.trials[0]
     is_workload_sweep = bool(study.tables and first.origins) and is_workload(study)
-    if not is_workload_sweep and has_one_batch(
+    if not (is_workload_sweep or first.is_timing_only) and has_one_batch(
         read_experiment(study, confirms=confirms)
     ):
         return None

@@ -78,6 +78,7 @@ STUDY_TABLE_KEYS: Keys = {
     "seed": (FirstSeed, 0),
     "zip": (tuple[tuple[str, ...], ...], ()),
     "load_all_sizes": (bool | None, None),
+    "timing_only": (bool, False),
 }
 """Keys of [study]."""
 
@@ -104,6 +105,8 @@ KEY_DESCRIPTIONS = {
     "study.load_all_sizes": "Whether `[large_messages]` runs at every size, and "
     "probes choose the forms for large messages. By default, that holds if the sizes "
     "have several numbers of nodes, which a simulation must give as `nodes`.",
+    "study.timing_only": "Whether a few steps of each form are timed, and nothing is "
+    "trained to a target, as with `--timing-only`.",
     "study.budget": "Limits on a trial's length, of which at least one is required. "
     "The trial ends at the first limit reached. An override replaces the whole budget "
     "of a shipped study, and only the named limits of your own.",

@@ -87,6 +87,10 @@ class HostLinks:
         matches.sort(key=len)
         return self.others[matches[-1]] if matches else None
 
+    def rate_of(self, host: str) -> float:
+        """Return the bit/s of a host's link."""
+        return self._override(host) or self.rate
+
     @property
     def uneven(self) -> bool:
         """Whether the hosts have links of different bandwidths."""
@@ -95,12 +99,8 @@ class HostLinks:
     @property
     def _bytes_per_second(self) -> Floats:
         """The link bandwidth of each rank's host, in bytes per second."""
-        overrides = {host: self._override(host) for host in set(self.hosts)}
-        bits = [
-            self.rate if overrides[host] is None else overrides[host]
-            for host in self.hosts
-        ]
-        return np.array(bits, np.float64) / BITS_PER_BYTE
+        rates = {host: self.rate_of(host) for host in set(self.hosts)}
+        return np.array([rates[x] for x in self.hosts], np.float64) / BITS_PER_BYTE
 
     @property
     def _same_host(self) -> NDArray[np.bool_]:

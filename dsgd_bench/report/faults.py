@@ -31,6 +31,7 @@ TITLES = {
     Fault.SLOW_LINK: "Slow link",
     Fault.HIGH_LATENCY: "High latency",
     Fault.SHARED_UPLINK: "Shared uplink",
+    Fault.BELOW_DECLARED: "Slow network",
 }
 
 
@@ -66,7 +67,7 @@ def describe_faults(diagnoses: Mapping[JobSize, Diagnosis]) -> list[ReportWarnin
 def warn_of_faults(diagnoses: Mapping[JobSize, Diagnosis]) -> list[ReportWarning]:
     """Return `describe_faults` with a remedy, for a study that predicts none."""
     warnings = describe_faults(diagnoses)
-    if warnings:
+    if warnings and warnings[-1].kind != Fault.BELOW_DECLARED:
         warnings[-1] = replace(warnings[-1], text=f"{warnings[-1].text} {REMEDY}")
     return warnings
 
@@ -111,6 +112,8 @@ def _describe(findings: Sequence[Finding], diagnosis: Diagnosis) -> str:
     if len(links or hosts) > 1:
         subject = f"the links {owners} carry as little as"
     usual = format_si(worst.measured * worst.factor, "bit/s")
+    if worst.fault is Fault.BELOW_DECLARED:
+        usual = f"the declared {usual}, so check MPI's interface and links.bandwidth"
     return f"{subject} {format_si(worst.measured, 'bit/s')} instead of {usual}"
 
 

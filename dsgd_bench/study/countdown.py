@@ -116,7 +116,7 @@ class Countdown:
         """
         from dsgd_bench.study.estimates import durations  # only a display needs it
 
-        trials = [trial for trial in self.left if trial.trains]
+        trials = [trial for trial in self.left if trial.benchmark is None]
         if not trials:
             return
         estimates = durations.estimate_trials(trials, self.machine)

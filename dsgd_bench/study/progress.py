@@ -323,7 +323,7 @@ def describe_round(countdown: Countdown) -> list[str]:
         ranks = f"simulated {ranks}"
         processes = min(countdown.processes, len(trials))
         duration += f" in {processes} processes" if processes > 1 else ""
-    if trials[0].trains:
+    if trials[0].benchmark is None:
         return [f"{count} on {sizes} {ranks}; {duration}."]
     text = f"Benchmark of {models} on {sizes} {ranks}: {count}; {duration}."
     if any(map(is_timed_by_ranks, trials)):

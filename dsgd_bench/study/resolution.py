@@ -35,7 +35,14 @@ from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec.machine import Machine, MachineFile
 from dsgd_bench.spec.request import AnyStudy, Request
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.study import allocation, loader, plan, preparation, requested_gpus
+from dsgd_bench.study import (
+    allocation,
+    loader,
+    plan,
+    preparation,
+    requested_gpus,
+    timing_only,
+)
 from dsgd_bench.study.reuse import review
 from dsgd_bench.study.site import NodesOf, Site
 
@@ -128,10 +135,10 @@ def resolve(request: Request, job: JobFacts = NO_JOB) -> Resolution:
     if command == "tune":
         return Resolution(request, whole, site, whole, overrides)
     if command == "simulate":
-        study = _place_on_network(request, whole, site)
+        study = timing_only.apply(_place_on_network(request, whole, site), request.plan)
         costs = plan.estimate_costs(study)  # also rejects invalid trials
         return Resolution(request, study, site, whole, overrides, costs)
-    study = env_sweep.expand(whole, site.machine)
+    study = timing_only.apply(env_sweep.expand(whole, site.machine), request.plan)
     if request.trials and not request.plan.tunes:  # it lists the tuned trials
         study = config.select_listed(study, request.trials)
     if selects:

@@ -26,13 +26,19 @@ class LibraryRates(NamedTuple):
     nccl: float
 
 
-def measure_bus_bandwidth(runs: Sequence[RunMetrics]) -> float:
-    """Return the median bit/s of the runs that timed an all-reduce; 0 without any."""
+def measure_bus_bandwidth(
+    runs: Sequence[RunMetrics], *, counts_ranks: bool = False
+) -> float:
+    """Return the median bit/s of the runs that timed an all-reduce; 0 without any.
+
+    With `counts_ranks`, n always counts the ranks, as in nccl-tests.
+    """
     rates = []
     for run in runs:
         seconds = run.provenance.get(ALL_REDUCE_KEY, run.target.all_reduce)
         if isinstance(seconds, float) and seconds > 0:
-            members = run.trial.nodes if run.trial.nodes > 1 else run.trial.ranks
+            by_nodes = run.trial.nodes > 1 and not counts_ranks
+            members = run.trial.nodes if by_nodes else run.trial.ranks
             bits = 8 * run.traffic.model_bytes
             rates.append(2 * (members - 1) / members * (bits / seconds))
     return median(rates or [0.0])

@@ -5,12 +5,13 @@ from enum import StrEnum
 
 
 class Fault(StrEnum):
-    """A kind of unevenness that no slowdown has injected."""
+    """A kind of weakness that no slowdown has injected."""
 
     SLOW_RANK = "slow-rank"
     SLOW_LINK = "slow-link"
     HIGH_LATENCY = "high-latency"
     SHARED_UPLINK = "shared-uplink"
+    BELOW_DECLARED = "below-declared"
 
 
 @dataclass(frozen=True)
@@ -27,7 +28,8 @@ class Finding:
     ranks : tuple of int
         The affected ranks.
     factor : float
-        Time of a gradient, a transfer or a round trip, relative to a healthy one.
+        Time of a gradient, a transfer or a round trip, relative to a healthy one, or
+        to the declared rate.
     groups : tuple of tuple of str
         The hosts of each rack or site, if the fault separates groups of hosts.
     trials : frozenset of str or None

@@ -14,18 +14,23 @@ from dsgd_bench.analysis import unlike_jobs
 from dsgd_bench.analysis.diagnosis import evidence, rings
 from dsgd_bench.analysis.diagnosis.detection import diagnose, group_by_size
 from dsgd_bench.analysis.diagnosis.evidence import Values
-from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Fault
+from dsgd_bench.analysis.diagnosis.findings import Diagnosis, Fault, Finding
 from dsgd_bench.analysis.diagnosis.slow_ranks import (
     SHARED_CORE_FACTOR,
     SLOW_RANK_FACTOR,
 )
 from dsgd_bench.analysis.job_size import JobSize
-from dsgd_bench.analysis.metrics.run_record import RunMetrics, TimingMetrics
+from dsgd_bench.analysis.metrics.link_load import measure_host_links, select_largest
+from dsgd_bench.analysis.metrics.run_record import RunMetrics, TimingMetrics, start_time
 from dsgd_bench.fabric.ring_orders import choose_message_bytes
+from dsgd_bench.host.links import HostLinks
 from dsgd_bench.spec.benchmark import RATES_KEY
 
 MIN_GRADIENT_SECONDS = 2e-3
 """If all gradients are shorter, their times depend mostly on caches and the GIL."""
+
+MIN_DECLARED_FRACTION = 0.5
+"""Rate, relative to the declared one, below which a link is a finding."""
 
 
 def diagnose_study(runs: Sequence[RunMetrics]) -> dict[JobSize, Diagnosis]:
@@ -56,19 +61,42 @@ def _diagnose_size(runs: Sequence[RunMetrics]) -> Diagnosis:
         screened.append(replace(run, provenance=provenance, times=own))
     diagnosis = diagnose(screened, rank_factor)
 
+    findings = [
+        finding
+        for finding in diagnosis.findings
+        if finding.fault is not Fault.SLOW_LINK or _delays(finding, message_bytes, runs)
+    ]
+    return replace(diagnosis, findings=(*findings, *check_declared_rates(runs)))
+
+
+def check_declared_rates(runs: Sequence[RunMetrics]) -> list[Finding]:
+    """Return a finding if links deliver under half of the machine file's rates."""
+    latest = max(select_largest(runs), key=start_time)
+    if not (declared := HostLinks.of(latest.provenance)):
+        return []
+    ring = measure_host_links(runs)
+    factors = {x: min(map(declared.rate_of, x)) / rate for x, rate in ring.items()}
+    slow = tuple(link for link in ring if factors[link] * MIN_DECLARED_FRACTION > 1)
+    if not slow:
+        return []
+    worst = max(slow, key=factors.__getitem__)
+    finding = Finding(
+        Fault.BELOW_DECLARED, (), (), factors[worst], measured=ring[worst], links=slow
+    )
+    message_bytes = choose_message_bytes(latest.traffic.model_bytes)
+    return [finding] if _delays(finding, message_bytes, runs) else []
+
+
+def _delays(finding: Finding, message_bytes: int, runs: Sequence[RunMetrics]) -> bool:
+    """Return whether a slow link has delayed the ring by more than its noise.
+
+    The ranks of a ring do not start at once, which distorts short transfers.
+    """
     min_delay = unlike_jobs.MIN_DELAY_SECONDS
     if any(map(evidence.is_contended, runs)):
         min_delay = unlike_jobs.CONTENDED_DELAY_SECONDS
-    host_bits = 8 * message_bytes * max(Counter(diagnosis.hosts).values())
-    findings = []
-    for finding in diagnosis.findings:
-        # The ranks of a ring do not start at once, which distorts short transfers.
-        if finding.fault is Fault.SLOW_LINK:
-            delay = host_bits / finding.measured * (1 - 1 / finding.factor)
-            if delay < min_delay:
-                continue
-        findings.append(finding)
-    return replace(diagnosis, findings=tuple(findings))
+    host_bits = 8 * message_bytes * max(Counter(rings.read_hosts(runs[0])).values())
+    return host_bits / finding.measured * (1 - 1 / finding.factor) >= min_delay
 
 
 def _identify_ring(run: RunMetrics) -> Hashable:

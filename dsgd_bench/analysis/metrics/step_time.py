@@ -90,6 +90,19 @@ def steady_throughput(trace: "Trace") -> float:
     return float(total)
 
 
+def measure_block_paces(trace: "Trace") -> tuple[float, ...]:
+    """Return the seconds per sample in equal parts of every worker's steady steps."""
+    throughputs = np.zeros(THROUGHPUT_BLOCKS)
+    for worker, steps in _steady_steps(trace).items():
+        starts = trace["start"][worker, steps]
+        times = np.append(starts, starts[-1] + trace["duration"][worker, steps][-1])
+        samples = np.append(0, np.nancumsum(trace["samples"][worker, steps]))
+        edges = np.linspace(0, len(starts), THROUGHPUT_BLOCKS + 1)
+        done, seconds = (np.interp(edges, range(len(x)), x) for x in (samples, times))
+        throughputs += np.diff(done) / np.diff(seconds)
+    return tuple((1 / throughputs).tolist())
+
+
 def steady_seconds(trace: "Trace") -> dict[str, float]:
     """Return the workers' seconds by category, in the steps of `steady_throughput`."""
     is_steady = np.zeros(trace["start"].shape, bool)

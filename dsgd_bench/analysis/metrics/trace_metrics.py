@@ -30,8 +30,11 @@ from dsgd_bench.analysis.metrics.run_record import (
 from dsgd_bench.analysis.metrics.sample_times import SampleTimes, measure_sample_times
 from dsgd_bench.analysis.metrics.shared_cores import estimate_sharing_cost
 from dsgd_bench.analysis.metrics.staleness import loose_set_staleness
+from dsgd_bench.config.cells.gpu_sweep import GPT2_SETTINGS
+from dsgd_bench.config.cells.protocols import DILUTED
 from dsgd_bench.io.escape import printable
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.diluted_digits import RANK_BATCH
 from dsgd_bench.slowdowns.facts import slowdown_facts, slowed_workers
 from dsgd_bench.slowdowns.kinds import kind_of
 from dsgd_bench.spec.target_margins import average_margins
@@ -119,6 +122,9 @@ def target_metrics(trace: "Trace") -> TargetMetrics:
     stored = trace.time_to_target
     if trace.status == "crashed":
         return TargetMetrics()
+    if trace.trial.is_timing_only:
+        timed = _finite(trace["final_all_reduce"])
+        return TargetMetrics(all_reduce=float(timed[0]) if timed.size else None)
     if stored is None:
         return _legacy_target_metrics(trace)
     first = _stored_target_metrics(trace, stored)
@@ -182,7 +188,7 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
     per_sample = SampleTimes()
     if trace.trial.benchmark or (trace.fabric == "mpi" and per_epoch):
         per_sample = measure_sample_times(trace)
-    return TimingMetrics(
+    times = TimingMetrics(
         per_epoch=per_epoch,
         samples_per_second=trace.epoch_samples / per_epoch if per_epoch else None,
         tokens_per_second=tokens_per_second(trace),
@@ -218,6 +224,24 @@ def timing_metrics(trace: "Trace") -> TimingMetrics:
         seconds_to_target=_sum_spans_to_target(trace),
         compilations=int(_finite(trace["compilations"]).clip(0, MAX_EXACT_COUNT).sum()),
     )
+    return _with_steady_steps(times, trace) if trace.trial.is_timing_only else times
+
+
+def _with_steady_steps(times: TimingMetrics, trace: "Trace") -> TimingMetrics:
+    """Return the times of ``--timing-only``, with the imitated model's throughput."""
+    trial, samples = trace.trial, times.samples_per_second
+    if not samples:
+        return times
+    step = len(times.steps_per_rank) * trial.mean_step_batch / samples
+    paces = step_time.measure_block_paces(trace)
+    times = replace(times, per_step=step, block_paces=paces)
+    if trial.problem.kind != DILUTED.problem["kind"]:
+        return times
+    batch = trial.problem.settings["model_batch"]
+    imitated = samples * batch / RANK_BATCH
+    if batch == GPT2_SETTINGS["problem.model_batch"]:
+        return replace(times, samples_per_second=None, tokens_per_second=imitated)
+    return replace(times, samples_per_second=imitated)
 
 
 def _sum_spans_to_target(trace: "Trace") -> dict[str, float]:

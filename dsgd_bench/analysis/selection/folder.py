@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -97,9 +98,10 @@ def select_in_folder(
     runs: Sequence[RunMetrics],
     *,
     is_simulated: bool,
+    is_timing_only: bool = False,
     viewpoint: Viewpoint = LATEST,
 ) -> Selection:
-    """Select among the measured or the simulated trials of a study's results folder.
+    """Select among one kind of trials in a study's results folder.
 
     Parameters
     ----------
@@ -132,7 +134,9 @@ def select_in_folder(
         state = progress.get(info.id, Progress.UNLISTED)
         return Candidate(info, _locate_plugins(trial), state)
 
-    requests = _read_requests(folder, describe, viewpoint, is_simulated=is_simulated)
+    requests = _read_requests(
+        folder, describe, viewpoint, (is_simulated, is_timing_only)
+    )
     unrecorded = []
     for place, name in ids.items():
         if name not in known and (trial := read_trial(place)):
@@ -240,6 +244,8 @@ def list_replaced(commands: Sequence[command_record.Command]) -> set[str]:
     for command in reversed(commands):
         candidates = []
         for trial in () if command.is_simulated else command.list_trials():
+            if trial.is_timing_only:  # it replaces no training, and none replaces it
+                continue
             info = trial_info(trial, "")
             known.add(info.id)
             candidates.append(
@@ -278,9 +284,9 @@ def _select_recorded(folder: Path) -> Selection:
         return Candidate(info, _locate_plugins(trial), progress)
 
     selected: set[str] = set()
-    for simulated in False, True:
+    for kind in product((False, True), repeat=2):
         with suppress(TraceError):
-            requests = _read_requests(folder, describe, LATEST, is_simulated=simulated)
+            requests = _read_requests(folder, describe, LATEST, kind)
             if requests:
                 selected.update(trial.id for trial in select_trials(requests))
     missing = {
@@ -304,13 +310,16 @@ def _read_requests(
     folder: Path,
     describe: Callable[[Trial], Candidate],
     viewpoint: Viewpoint,
-    *,
-    is_simulated: bool,
+    kind: tuple[bool, ...],
 ) -> list[Request]:
-    """Return the recorded commands: that of the viewpoint, and then the latest."""
+    """Return the recorded commands: that of the viewpoint, and then the latest.
+
+    `kind` says whether their trials are simulated, and whether they are only timed.
+    """
     requests = []
     for command in reversed(command_record.read(folder)):
-        trials = [x for x in command.list_trials() if bool(x.network) == is_simulated]
+        listed = command.list_trials()
+        trials = [x for x in listed if (bool(x.network), x.is_timing_only) == kind]
         if candidates := [describe(trial) for trial in trials]:
             joins = viewpoint.joins_slowdowns and command.is_call
             requests.append(

@@ -14,7 +14,7 @@ from dsgd_bench.spec.argument_types import MAX_QUOTED_CHARS
 if TYPE_CHECKING:
     from dsgd_bench.tools.history.run_set import RunSet
 
-PERCENT_PATTERN = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*%")
+PERCENT_PATTERN = re.compile(r"(\d{1,6}(?:\.\d{1,6})?)\s*(%?)")
 
 DESCRIPTION = """\
 Compare two sets of results and show which configurations have become
@@ -24,7 +24,7 @@ significantly faster or slower."""
 def _parse_percentage(text: str) -> float:
     """Parse a percentage such as "5%" into a fraction (0.05)."""
     match = PERCENT_PATTERN.fullmatch(text.strip())
-    if not match:
+    if not match or (not match[2] and 0 < float(match[1]) < 1):  # 0.05 may mean 5 %
         raise argparse.ArgumentTypeError(
             f"{text[:MAX_QUOTED_CHARS]!r} is not a percentage: write it as in 5%"
         )

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from dsgd_bench.analysis.comparison import ConfigSummary
 from dsgd_bench.analysis.metrics.gpu_path import find_gpu_path
-from dsgd_bench.analysis.metrics.link_load import link_rate
+from dsgd_bench.analysis.metrics.link_load import find_declared_rate, measure_link_rate
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.io.escape import printable
 from dsgd_bench.io.phrases import join_names
@@ -53,11 +53,13 @@ def _name_paths(runs: Sequence[RunMetrics]) -> str:
 
 def _name_links(runs: Sequence[RunMetrics]) -> str:
     """Return the links without any throttle, which belongs to a condition."""
-    unthrottled = [run for run in runs if "links" not in run.trial.slowdown] or runs
-    rates = sorted(set(filter(None, map(link_rate, unthrottled))))
     carriers = sorted({run.traffic.network for run in runs if run.traffic.network})
     links = f"{join_names(carriers, 'or')} links" if carriers else "links"
-    if not rates:
-        return f"over {links} of an unknown rate"
-    ends = dict.fromkeys(format_si(rate, "bit/s") for rate in (rates[0], rates[-1]))
-    return f"over {links} of {' to '.join(ends)} per node"
+    rates = sorted(filter(None, map(find_declared_rate, runs)))
+    ends = dict.fromkeys(format_si(rate, "bit/s") for rate in (*rates[:1], *rates[-1:]))
+    declared = " to ".join(ends)
+    if measured := measure_link_rate(runs):
+        text = f"over {links} of a measured {format_si(measured, 'bit/s')} per node"
+        return f"{text} (declared: {declared})" if declared else text
+    rate = f"a declared {declared} per node" if declared else "an unknown rate"
+    return f"over {links} of {rate}"

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from dsgd_bench.analysis.display_names import read_slow_links
+from dsgd_bench.analysis.metrics.link_load import measure_link_rate
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.cells import requests
 from dsgd_bench.fabric.all_reduce_methods import TIMINGS_KEY, Timing
@@ -49,8 +50,8 @@ def _find_limit(run: RunMetrics, rate: float) -> float:
     factors = run.trial.factors
     if run.fabric == "virtual":
         return factors.get("network.inter_node.bandwidth") or math.inf
-    if run.trial.nodes > 1 and (known := run.provenance.get("links", {}).get("rate")):
-        return float(known)
+    if measured := measure_link_rate([run]):
+        return measured if measured < MIN_REACHED_SHARE * rate else math.inf
     try:
         timed = msgspec.convert(
             run.provenance.get(TIMINGS_KEY, {}), dict[str, list[Timing]]

@@ -83,7 +83,7 @@ class RunCosts:
         """Return the seconds in which some processes simulate the batches, if known."""
         total = 0.0
         for batch in batches:
-            trials = [self.estimate(x).trial for x in batch.trials if x.trains]
+            trials = [self.estimate(x).trial for x in batch.trials if not x.benchmark]
             estimates = durations.estimate_trials(trials, self.machine)
             if None in estimates:
                 return None

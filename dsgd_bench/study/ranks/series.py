@@ -67,9 +67,12 @@ def identify_series(
 
 
 def trains_in_job(trial: Trial, machine: Machine) -> bool:
-    """Return whether a trial is a sweep's in a batch job, whose launches are costly."""
+    """Return whether a trial is a sweep's in a batch job, or is only timed.
+
+    A launch would then be a large part of its cost.
+    """
     is_in_job = machine.slurm or job_env.job_variables().job
-    return bool(trial.origins and is_in_job)
+    return bool(trial.origins and is_in_job) or trial.is_timing_only
 
 
 def _is_plain_srun(machine: Machine) -> bool:

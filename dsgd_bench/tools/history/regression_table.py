@@ -6,6 +6,8 @@ from typing import NamedTuple
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
+from dsgd_bench.analysis.metrics.run_record import per_step
+from dsgd_bench.analysis.sweep_rows import name_form, name_row
 from dsgd_bench.report.tables.numbers import format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.tools.history.regressions import (
@@ -67,10 +69,15 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
 
 
 def _name_algorithm(row: ChangeRow) -> str:
-    """Return a row's label with its group size, even if all rows have that size."""
+    """Return a row's label with its group size, and any other earlier form."""
     label = row.line.algorithm
     groups = labels.format_settings(row.line.trial.factors, [labels.GROUP_KEY])
-    return label if groups in label else f"{label}, {groups}"
+    label = label if groups in label else f"{label}, {groups}"
+    if row.line.trial.cell.is_plain_ddp:
+        label = name_row(row.line.trial)
+    earlier = name_form(row.change.before.first.trial)
+    is_same = earlier == name_form(row.line.trial)
+    return label if is_same else f"{label} (before: {earlier or 'plain'})"
 
 
 def format_verdict(row: ChangeRow) -> str:
@@ -86,6 +93,8 @@ def format_verdict(row: ChangeRow) -> str:
 
 
 def _unit(row: ChangeRow) -> str:
+    if row.line.trial.is_timing_only:
+        return "s per step"
     if row.change.is_at_first_crossing:
         return "s to first crossing"
     return "s to target" if row.change.to_target else "s per epoch"
@@ -93,6 +102,8 @@ def _unit(row: ChangeRow) -> str:
 
 def _format_time(change: TimeChange, group: RunGroup) -> str:
     """Return the answer's time, with the count of runs at the target if any missed."""
+    if group.first.trial.is_timing_only:
+        return format_number(group.median(per_step))
     time = group.time_to_target if change.to_target else group.time_per_epoch
     text = format_number(time.value if time else None)
     if time is not None and time.bound is not None:

@@ -7,14 +7,18 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.stats.medians import Estimate
 from dsgd_bench.report.tables import results
+from dsgd_bench.report.tables.numbers import MISSING, format_si
 from dsgd_bench.report.tables.table import TableSection
 from dsgd_bench.tools.history import regression_table
 from dsgd_bench.tools.history.provenance_diff import ValueSets
 from dsgd_bench.tools.history.regression_table import ChangeRow
 from dsgd_bench.tools.history.regressions import TimeChange, compare_groups, config_key
 from dsgd_bench.tools.history.run_set import RunSet
+from dsgd_bench.tools.history.sweep_pairing import pair_sweeps
 
 TO_TARGET_UNIT = "s to target"
+
+UPDATE_RATE = "simulated update rate"
 
 GroupPairs = Sequence[tuple[RunGroup, RunGroup]]
 """The earlier and the later runs of each configuration."""
@@ -40,7 +44,7 @@ class TimeMethod:
 
     def pair(self, before: Sequence[RunGroup], after: Sequence[RunGroup]) -> GroupPairs:
         """Return each later configuration that has an earlier one to compare with."""
-        earlier = {config_key(group.first): group for group in before}
+        earlier = pair_sweeps(before, after)
         return [(old, x) for x in after if (old := earlier.get(config_key(x.first)))]
 
     def find_successions(self, runs: Sequence[RunMetrics]) -> GroupPairs:  # noqa: ARG002
@@ -89,12 +93,40 @@ class TimeMethod:
         yield from ()
 
     def setting_differences(
-        self,
-        changes: Sequence[TimeChange],  # noqa: ARG002
+        self, changes: Sequence[TimeChange]
     ) -> dict[str, ValueSets]:
-        """Return the settings that differ although `align` has paired the runs."""
-        return {}
+        """Return the settings that differ although the runs are paired."""
+        before, after = (
+            [describe_hardware(group.first) for group in groups]
+            for groups in ([c.before for c in changes], [c.after for c in changes])
+        )
+        values = {
+            name: ({each[name] for each in before}, {each[name] for each in after})
+            for name in before[0]
+        }
+        return {name: sides for name, sides in values.items() if sides[0] != sides[1]}
 
     def invalid_results(self, changes: Sequence[TimeChange]) -> int:  # noqa: ARG002
         """Count the configurations whose later runs finished, but must fail a check."""
         return 0
+
+
+def describe_hardware(run: RunMetrics) -> dict[str, str]:
+    """Return the settings of a run that belong to its machine, by their names."""
+    settings = run.trial.factors
+    described = {
+        "device": str(settings.get("compute.device", MISSING)),
+        "simulated network": str(settings.get("network.name") or MISSING),
+        "simulated GPU path": str(settings.get("network.staging.transport", MISSING)),
+    }
+    for name, key, unit in (
+        ("simulated link rate", "network.inter_node.bandwidth", "bit/s"),
+        ("simulated rate in a node", "network.intra_node.bandwidth", "bit/s"),
+        ("simulated latency", "network.inter_node.latency", "s"),
+        (UPDATE_RATE, "network.update.rate", "bit/s"),
+        ("throttled link rate", "slowdown.links.bandwidth", "bit/s"),
+        ("gradient time", "compute.seconds", "s"),
+    ):
+        value = settings.get(key)
+        described[name] = format_si(value, unit) if value else MISSING
+    return described

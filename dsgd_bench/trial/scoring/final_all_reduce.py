@@ -13,8 +13,14 @@ TIME_LIMIT_SECONDS = 1.0
 
 
 def is_needed(trial: Trial) -> bool:
-    """Return whether a trial has a target and no rank holds the average model."""
+    """Return whether a trial has a target and no rank holds the average model.
+
+    Under ``--timing-only``, it gives the bus bandwidth of unthrottled links instead.
+    """
     algorithm = ALGORITHMS[trial.algorithm.kind]
+    if trial.is_timing_only:
+        is_plain = algorithm.reference or trial.cell.is_plain_ddp
+        return is_plain and trial.ranks > 1 and not trial.slowdown.links.label
     identical = "identical" in algorithm.traits or trial.ranks == 1
     servers = algorithm.servers(trial.algorithm.settings, trial.ranks)
     return trial.measure.has_target and not identical and not servers

@@ -10,6 +10,7 @@ from dsgd_bench.analysis.diagnosis.bus_bandwidth import (
 from dsgd_bench.analysis.diagnosis.detection import group_by_size
 from dsgd_bench.analysis.diagnosis.findings import Diagnosis
 from dsgd_bench.analysis.diagnosis.rings import read_rates
+from dsgd_bench.analysis.diagnosis.studies import check_declared_rates
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.marker_damage import NOT_FINITE
@@ -70,7 +71,9 @@ def describe_health(
         )
     is_uneven = any(diagnosis.findings for diagnosis in diagnoses.values())
     grade, bandwidth = "", "no all-reduce was timed"
+    shortfalls = []
     for size, own in group_by_size(runs).items():
+        shortfalls += check_declared_rates(own)
         link = _find_link_rate(own, size, diagnoses.get(size, Diagnosis()))
         if link and (bus := measure_bus_bandwidth(own)):
             grade = _grade(own, size, bus / link)
@@ -83,6 +86,11 @@ def describe_health(
         grade = "uneven between jobs"
     elif find_slow_mpi(runs):
         grade = f"{POOR}, because MPI has a slower network than NCCL"
+    elif shortfalls:
+        worst = max(shortfalls, key=lambda finding: finding.factor)
+        rates = worst.measured, worst.measured * worst.factor
+        measured, declared = (format_si(rate, "bit/s") for rate in rates)
+        grade = f"{POOR}, because a link carries {measured} of the declared {declared}"
     elif grade == POOR:
         bandwidth += ", so check the links and MPI's tuning"
     is_checked = any(run.marked and run.marked.status != UNCOVERED for run in runs)

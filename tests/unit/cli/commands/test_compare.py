@@ -10,7 +10,7 @@ def test_percentage_becomes_a_fraction():
     assert cli.parser("compare").parse_args(argv).fail_above == 0.025
 
 
-@pytest.mark.parametrize("text", ["5", "five%", "1e3%"])
+@pytest.mark.parametrize("text", ["0.05", "five%", "1e3%"])
 def test_rejects_a_limit_that_is_not_a_percentage(command, text):
     status, error = command("compare", "before", "after", "--fail-above", text)
     assert status == cli.USAGE_ERROR
