@@ -54,11 +54,14 @@ def check_tunable(study: Study) -> None:
 
 
 def close(study: Study) -> Study:
-    """Apply `resolve.close` to the forms that a new search has to cover."""
+    """Apply `resolve.close` to the forms that a new search has to cover.
+
+    Those in float32 are among them if probes would have chosen the width.
+    """
     trials = []
     for trial in study.trials:
-        if not trial.cell.is_wide:
-            cell = structs.replace(trial.cell, role="")
+        if trial.cell.role or not trial.cell.is_wide:
+            cell = structs.replace(trial.cell, role="", is_wide=False)
             trials.append(structs.replace(trial, cell=cell))
     if any(trial.cell.role for trial in study.trials):
         trials = form_choice.keep_best(trials, study.tables)

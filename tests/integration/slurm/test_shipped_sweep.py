@@ -1,7 +1,9 @@
 """Both sizes of the shipped sweep as jobs, shortened."""
 
+import os
 import re
 import shutil
+import sys
 from collections import Counter
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,6 +15,7 @@ from dsgd_bench.study.ranks.series import REUSED_LINE
 from dsgd_bench.trace.reader import open_trace
 from tests.integration.slurm.test_submit import LAUNCHER, machine
 from tests.integration.slurm.virtual_cluster import (
+    FAMILY,
     JOB_SECONDS,
     ROOT,
     wait_until,
@@ -24,6 +27,13 @@ from tests.support.studies.short_sweep import write_short_sweep
 from tests.support.studies.standard_runs import as_options
 
 TRAP = Path(__file__).with_name("gpu_trap")
+
+REDUCED = (
+    *("on_gpus.compute.parameters=5000", "on_gpus.problem.critical_batch=65536"),
+    *("measure.target.loss=2.2", "study.budget.samples=64", "measure.snapshots=4"),
+    *("forms.accumulation=[1]", "algorithm.communication_dtype=float32"),
+    "problem.recorded=false",  # CUDA graphs are not emulated
+)
 
 # Read at collection, so that CI notices a changed page without running the jobs.
 SUBMIT, STATUS, REPORT = (
@@ -113,14 +123,8 @@ def test_the_default_sweep_measures_emulated_gpus(slurm, emulated_gpus):
         f'#!/bin/sh\necho $SLURM_JOB_ID >> {launches}\nexec {real} "$@"\n'
     )
     launcher.chmod(0o755)
-    reduced = (
-        *("on_gpus.compute.parameters=5000", "on_gpus.problem.critical_batch=65536"),
-        *("measure.target.loss=2.2", "study.budget.samples=64", "measure.snapshots=4"),
-        *("forms.accumulation=[1]", "algorithm.communication_dtype=float32"),
-        "problem.recorded=false",  # CUDA graphs are not emulated
-    )
     options = "--nodes=1,2", "--gradient-time=5ms", "--algorithms=dasgd"
-    options += ("--slowdowns=none,2x", *as_options(reduced))
+    options += ("--slowdowns=none,2x", *as_options(REDUCED))
     counting = [str(launcher), *LAUNCHER[1:]]
     jobs = submit(slurm, *options, gpus=2, launcher=counting, **emulated_gpus)
     wait_until(lambda: not slurm.jobs(), 2 * JOB_SECONDS, slurm.printed)
@@ -139,3 +143,20 @@ def test_the_default_sweep_measures_emulated_gpus(slurm, emulated_gpus):
     for words in ("bundle", "results/sweep"), ("verify", "sweep.tar.gz"):
         done = slurm.dsgd_bench(*words)
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.skipif(FAMILY != "mpich", reason="this Slurm has only the pmi2 plugin")
+def test_the_plain_script_uses_all_gpus_of_its_job(slurm, emulated_gpus):
+    text = (ROOT / "jobs/plain.sbatch").read_text().replace("##SBATCH", "#SBATCH")
+    # This Slurm has no resource for GPUs, so the variable stands for the request.
+    script = slurm.write("gpus.sbatch", text.replace("#SBATCH --gpus-per-node=4\n", ""))
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    variables = emulated_gpus | {"PATH": path, "SLURM_GPUS_PER_NODE": "4"}
+    request = "--parsable", "--nodes=3", "--cpus-per-task=2"  # a node has 8 CPUs
+    options = "--gradient-time=5ms", "--algorithms=sgp", "--slowdowns=2x"
+    arguments = script, "sweep", *options, *as_options(REDUCED)
+    job = slurm("sbatch", *request, *arguments, **variables).stdout.strip()
+    assert slurm.wait(job)["JobState"] == "COMPLETED", slurm.output(job)
+    traces = [open_trace(x) for x in slurm.folder.glob("results/sweep/**/trace.h5")]
+    assert {(x.trial.mpi_ranks, x.trial.nodes) for x in traces} == {(12, 3)}
+    assert {trace.trial.compute.device for trace in traces} == {"cuda"}

@@ -319,7 +319,11 @@ def test_a_tuned_study_keeps_the_forms_with_one_worker_per_node():
     line = (
         "simulate sweep --machine gpus.toml --set study.ranks=2,8 --slowdowns none,2x"
     )
-    study = candidates.close(read(f"{line} --set forms.accumulation=[1]"))
+    whole = read(f"{line} --set forms.accumulation=[1]")
+    study = candidates.close(whole)
+    assert sum(x.cell.is_per_node for x in study.trials) == sum(
+        x.cell.is_per_node for x in whole.trials
+    )
     searches = tasks.search_tasks(study, tuned.tune_options(study.tables))
     outcomes = [tuner.SearchOutcome(task, task.trial) for task in searches]
     text = study_file.text("tuned", study_file.tuned_tables(study, outcomes, 1))
