@@ -23,12 +23,15 @@ class SubmitResponse:
         Description of the response, if it was inconclusive.
     cluster : str
         The cluster that has the job, if the response named one.
+    lacks_cores : bool
+        Whether fewer cores per rank may end the rejection.
     """
 
     job: str = ""
     rejected: str = ""
     inconclusive: str = ""
     cluster: str = ""
+    lacks_cores: bool = False
 
 
 class JobRequest(NamedTuple):

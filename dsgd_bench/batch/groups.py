@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dsgd_bench.batch.slurm.gpus import count_per_node
+from dsgd_bench.batch.slurm.gpus import count_per_job, count_per_node
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.spec.batch import LocalSpec, SlurmSpec, parse_time_limit
@@ -204,7 +204,7 @@ class TrialGroup:
     def gpus(self) -> int:
         """Number of GPUs billed per job; without a request, one per rank on GPUs."""
         if isinstance(self.batch, SlurmSpec) and count_per_node(self.batch):
-            return self.nodes * count_per_node(self.batch)
+            return count_per_job(self.batch, self.nodes)
         uses_gpus = any(trial.compute.device == "cuda" for trial in self.trials)
         return self.ranks if uses_gpus else 0
 

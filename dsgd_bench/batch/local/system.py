@@ -85,7 +85,9 @@ class LocalQueue:
             outcome = files.read_text(folder / supervisor.OUTCOME_FILE)
             return outcome if outcome in supervisor.OUTCOMES else states.GONE
         is_local = record.cluster == self.cluster
-        return states.GONE if is_local else f"may be alive (on {record.cluster})"
+        return (
+            states.GONE if is_local else f"{states.UNRECOGNIZED} (on {record.cluster})"
+        )
 
     def explain_state(self, record: JobRecord, state: str) -> str:  # noqa: ARG002
         return ""  # a job waits only for the jobs before it

@@ -2,6 +2,8 @@
 
 import os
 import re
+import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 from dsgd_bench.batch.slurm import options
@@ -12,6 +14,9 @@ PER_NODE_OPTIONS = ("--gpus-per-node", "--gres")
 PER_TASK_OPTIONS = ("--gpus-per-task", "--tres-per-task")
 OTHER_OPTIONS = ("--gpus", "--gpus-per-socket", "--ntasks-per-gpu")
 """Options that request GPUs, but leave their number on a node open."""
+
+BINDING_OPTIONS = (*PER_TASK_OPTIONS, "--ntasks-per-gpu")
+"""Options with which Slurm shows a rank only its own GPUs, unless it has a binding."""
 
 WITHOUT_REQUEST = "add --set compute.device=cuda if the site takes no request for GPUs"
 
@@ -26,7 +31,28 @@ def count_per_node(spec: SlurmSpec) -> int:
         return per_node
     if per_task := _count(directives, PER_TASK_OPTIONS):
         return per_task * spec.ranks_per_node
+    sockets = options.find_value(directives, "--sockets-per-node")
+    if sockets.isdecimal() and (count := _count(directives, ("--gpus-per-socket",))):
+        return count * int(sockets)
     return spec.ranks_per_node if _count(directives, OTHER_OPTIONS) else 0
+
+
+def count_per_job(spec: SlurmSpec, nodes: int) -> int:
+    """Return the GPUs requested for a job on so many `nodes`."""
+    total = _count(_collect_directives(spec), ("--gpus",))
+    return total or nodes * count_per_node(spec)
+
+
+def hides_gpus(script: str, launcher: Sequence[str]) -> bool:
+    """Return whether a job binds ranks to GPUs without a binding of the user's."""
+    lines = _read_variables((*BINDING_OPTIONS, "--gpu-bind", "--tres-bind"))
+    directives = "\n".join([*lines, f"#SBATCH {shlex.join(launcher[1:])}", script])
+    has_binding = (
+        options.find_value(directives, "--gpu-bind")
+        or "gpu" in options.find_value(directives, "--tres-bind")
+        or os.environ.get("SLURM_GPU_BIND")
+    )
+    return _count(directives, BINDING_OPTIONS) > 0 and not has_binding
 
 
 def has_own_request(spec: SlurmSpec) -> bool:
@@ -45,12 +71,16 @@ def _collect_directives(spec: SlurmSpec) -> str:
     """Return the user's options as ``#SBATCH`` lines, of which the last one counts."""
     lines = []
     if not spec.gpus_per_node:
-        for name in (*PER_NODE_OPTIONS, *PER_TASK_OPTIONS, *OTHER_OPTIONS):
-            if value := os.environ.get(options.name_variable(name)):
-                lines.append(f"#SBATCH {name}={value}")
+        lines += _read_variables((*PER_NODE_OPTIONS, *PER_TASK_OPTIONS, *OTHER_OPTIONS))
     lines += _read_fixed_directives(spec)
     lines += [f"#SBATCH {option}" for option in spec.options]
     return "\n".join(lines)
+
+
+def _read_variables(names: Sequence[str]) -> list[str]:
+    """Return the options that sbatch takes from its variables, as ``#SBATCH`` lines."""
+    values = {name: os.environ.get(options.name_variable(name)) for name in names}
+    return [f"#SBATCH {name}={value}" for name, value in values.items() if value]
 
 
 def _read_fixed_directives(spec: SlurmSpec) -> list[str]:

@@ -1,13 +1,25 @@
 """Slurm's reasons for pending and failed jobs, and what to do about them."""
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 
 from dsgd_bench.batch.records import JobRecord
+from dsgd_bench.batch.script import SCRIPT_FILE
+from dsgd_bench.batch.slurm import options
 from dsgd_bench.batch.slurm.commands import one_line, run_command
 from dsgd_bench.batch.slurm.sbatch_output import BY_SIZE
 from dsgd_bench.batch.states import PENDING
 from dsgd_bench.errors import LaunchError
+from dsgd_bench.io import files
+
+HELD = r"JobHeld\w+|JobHoldMaxRequeue|.*requeued.(in.)?held.*"
+
+SHARED_LIMIT = r"\w*(Grp(?!Jobs|Submit)\w+|Max(?!Jobs|Submit)\w+Per(User|Account)\w*)"
+"""A limit on several jobs together, which one job may or may not exceed by itself."""
+
+SMALLER = "choose a slurm.qos that allows the job, or give fewer --nodes"
 
 REMEDIES = {
     r"MaxMemPerLimit|\w+MaxMem\w*Per(Job|Node)": "request less memory in slurm.options",
@@ -21,6 +33,11 @@ REMEDIES = {
     r"InvalidQOS|QOSNotAllowed": "check slurm.qos",
     r"QOSMinGRES": "check slurm.gpus_per_node",
     r"OutOfMemory": "request more memory in slurm.options",
+    r"\w+Max\w+MinutesPerJob\w*": "lower slurm.time, or give fewer --nodes",
+    r"\w+Max\w+Per(Job|Node)\w*": SMALLER,
+    r"QOSMin\w+": f"the job is below a minimum size: check slurm.qos, or {BY_SIZE}",
+    SHARED_LIMIT: f"unless other jobs use up this limit for now, {SMALLER}",
+    r"DependencyNeverSatisfied": "repair the failure of the job that it needs",
 }
 """Pattern of a reason that waiting does not remove -> remedy."""
 
@@ -36,10 +53,33 @@ def explain(record: JobRecord, state: str) -> str:
         return ""
     text = f"Slurm's reason is {one_line(', '.join(reasons))}"
     for reason in reasons:
+        if state == PENDING and re.fullmatch(HELD, reason):
+            job = record.job
+            return f"{text}; run `scontrol release {job}`, or `scancel {job}`"
         if remedy := _find_remedy(reason):
             cancel = f"run `scancel {record.job}` and " if state == PENDING else ""
             return f"{text}; {remedy}, then {cancel}submit again"
     return text
+
+
+def find_blocked(active: Mapping[Path, JobRecord], ignored: str = "") -> set[str]:
+    """Return the ids of the jobs that waiting may never start, or that wait for one.
+
+    The reasons that match the pattern `ignored` do not count.
+    """
+    blocked: set[str] = set()
+    for folder, record in sorted(active.items()):
+        reasons = [x for x in _query_reasons(record) if not re.fullmatch(ignored, x)]
+        dependency = ""
+        if "Dependency" in reasons:
+            with suppress(OSError):
+                text = files.read_text(folder / SCRIPT_FILE)
+                dependency = options.split_dependency(text)[1]
+        awaited = set(re.findall("[0-9]+", dependency))
+        is_held = any(re.fullmatch(HELD, reason) for reason in reasons)
+        if is_held or awaited & blocked or any(map(_find_remedy, reasons)):
+            blocked.add(record.job)
+    return blocked
 
 
 def _query_reasons(record: JobRecord) -> list[str]:

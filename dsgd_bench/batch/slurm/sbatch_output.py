@@ -62,6 +62,9 @@ CORE_KEYS = (
     "add --threads-per-core=2 to slurm.options)"
 )
 
+CORE_PATTERNS = r"more processors", r"node configuration", r"cpu count"
+"""The patterns of `REMEDIES` that fewer cores may cure."""
+
 REMEDIES = {
     r"configuration (source|file)": (
         "Slurm is not configured on this host: submit from a login node, or use "
@@ -131,8 +134,9 @@ def classify(process: subprocess.CompletedProcess[str]) -> SubmitResponse:
     quotes = [one_line("\n".join(x), MAX_REASON_CHARACTERS) for x in (stdout, stderr)]
     message = join_lines(quotes).removesuffix(".")
     if not job_ids and _is_rejection(process.returncode, stdout, stderr):
-        remedy = _find_remedy(stdout, stderr)
-        return SubmitResponse(rejected=f"{message}; {remedy}")
+        pattern = _find_pattern(stdout, stderr)
+        rejected = f"{message}; {REMEDIES.get(pattern, 'check the machine file')}"
+        return SubmitResponse(rejected=rejected, lacks_cores=pattern in CORE_PATTERNS)
     printed = message or "nothing"
     summary = f"sbatch exited with status {process.returncode} and printed {printed}"
     id_note = f", with the job id {' or '.join(job_ids)}" if job_ids else ""
@@ -154,10 +158,10 @@ def _is_rejection(status: int, stdout: list[str], stderr: list[str]) -> bool:
     return bool(reasons if status < MIN_INTERRUPTED_STATUS else errors)
 
 
-def _find_remedy(stdout: list[str], stderr: list[str]) -> str:
+def _find_pattern(stdout: list[str], stderr: list[str]) -> str:
     for lines in stderr, stdout:
         reason = "\n".join(lines[-REASON_LINES:])
-        for pattern, remedy in REMEDIES.items():
+        for pattern in REMEDIES:
             if re.search(pattern, reason, re.I):
-                return remedy
-    return "check the machine file"
+                return pattern
+    return ""

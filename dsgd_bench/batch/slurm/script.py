@@ -55,6 +55,8 @@ def render(submission: Submission, group: TrialGroup, folder: Path) -> str:
     elif request is not None:
         variables["options"] = (*spec.options, request.option)
     text = script.render_template(template, variables)
+    if gpus.hides_gpus(text, submission.machine.launcher):  # from IPC and NCCL
+        text = text.replace("\n#SBATCH ", "\n#SBATCH --gpu-bind=none\n#SBATCH ", 1)
     options.check_script(text, template.name, group.jobs)
     # The first job has waited, and Slurm rejects a dependency that it forgot.
     has_waited = bool(group.after or submission.reservation)

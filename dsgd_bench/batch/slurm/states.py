@@ -11,9 +11,9 @@ accounting. A job in an unknown state counts as alive.
 import re
 from collections.abc import Sequence
 
-from dsgd_bench.batch.states import GONE, PENDING, RUNNING
+from dsgd_bench.batch.states import GONE, MAY_REQUEUE, PENDING, RUNNING, UNRECOGNIZED
 
-MAY_REQUEUE, ENDED = "may come back", "over"
+ENDED = "over"
 
 STATES = {
     "PENDING": ("PD", PENDING),
@@ -86,7 +86,7 @@ def combine_states(reported: Sequence[str], *, listed: bool) -> str:
     if requeueable and listed:
         return f"{MAY_REQUEUE} ({', '.join(dict.fromkeys(requeueable))})"
     if unknown:
-        return f"may be alive ({', '.join(unknown)})"
+        return f"{UNRECOGNIZED} ({', '.join(unknown)})"
     return ", ".join(sorted({name.lower() for name in names}))
 
 

@@ -9,6 +9,7 @@ from msgspec import structs
 from dsgd_bench.batch import records, registry, states
 from dsgd_bench.batch.groups import Submission, TrialGroup
 from dsgd_bench.batch.records import JOBS_FOLDER
+from dsgd_bench.batch.slurm import reasons
 from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io.phrases import pluralize
@@ -31,7 +32,7 @@ Size = tuple[PlanRequest, Progress]
 def review_sizes(
     submission: Submission, *, reruns_disturbed: bool, dry_run: bool
 ) -> list[Size]:
-    """Return the progress of each size without its stale runs, the largest first.
+    """Return the progress of each size without its stale runs, the smallest first.
 
     Raises
     ------
@@ -39,7 +40,7 @@ def review_sizes(
         If the stored runs of the pilot rule out a comparison.
     """
     study, folder, machine = submission.study, submission.folder, submission.machine
-    sizes = sorted({(x.mpi_ranks, x.nodes) for x in study.trials}, reverse=True)
+    sizes = sorted({(x.mpi_ranks, x.nodes) for x in study.trials})
     requests = [plan_job.build_request(submission, "sweep", *size) for size in sizes]
     experiments = [request.read_experiment() for request in requests]
     stored = [read_progress(experiment, folder) for experiment in experiments]
@@ -101,7 +102,8 @@ def plan_jobs(
     notes: list[str] = []
     due: list[Size] = []
     awaited: list[str] = []
-    largest, largest_progress = sizes[0]
+    pilots: list[str] = []
+    largest, largest_progress = sizes[-1]
     is_shared = plan.needs_largest_size(largest.read_experiment())
     is_shared &= not largest_progress.list_trials(Purpose.ANSWER)
     for request, progress in sizes:
@@ -109,9 +111,10 @@ def plan_jobs(
             job, note = holder
             counts["held"] += len(request.list_trials())
             notes.append(note)
-            needs_pilot = progress.batches[-1].purpose is Purpose.PILOT
-            if request.ranks == largest.ranks and (is_shared or needs_pilot):
+            if is_shared and request.ranks == largest.ranks:
                 awaited += filter(None, [job])
+            elif job and progress.batches[-1].purpose is Purpose.PILOT:
+                pilots.append(job)
         elif progress.is_finished and not (failed and progress.has_failure):
             counts["finished"] += len(progress.batches[-1].trials)
         elif failed and not progress.has_failure:
@@ -119,6 +122,12 @@ def plan_jobs(
         else:
             due.append((request, progress))
 
+    if is_shared:
+        due.sort(key=lambda size: size[0].ranks != largest.ranks)
+    elif pilots and due:  # otherwise the first new job runs the pilot
+        on_slurm = {k: x for k, x in active.items() if x.system == "slurm" and x.job}
+        blocked = reasons.find_blocked(on_slurm)
+        awaited = [job for job in pilots if job not in blocked][:1]
     groups = _build_groups(submission, due, is_shared=is_shared) if due else []
     if awaited:
         groups = [x for x in groups if x.plan and x.plan.task == "sweep"]

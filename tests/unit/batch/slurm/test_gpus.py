@@ -122,3 +122,35 @@ def test_the_flag_must_agree_with_the_machine_file(fake, capsys, option, conflic
 def test_a_request_from_a_job_script_gets_its_spelling(line, advice):
     with pytest.raises(ConfigError, match=advice):
         write_machine(line)
+
+
+@pytest.mark.parametrize(
+    ("options", "variables", "binding"),
+    [
+        (["--gpus-per-task=1"], {}, "none"),
+        (["--tres-per-task=gres/gpu:1"], {}, "none"),
+        (["--ntasks-per-gpu=1"], {}, "none"),
+        ([], {"SBATCH_GPUS_PER_TASK": "1"}, "none"),
+        (["--gpus-per-task=1", "--gpu-bind=closest"], {}, "closest"),
+        (["--gpus-per-task=1", "--tres-bind=gres/gpu:closest"], {}, None),
+        (["--gpus-per-task=1"], {"SBATCH_GPU_BIND": "closest"}, None),
+        (["--tres-per-task=cpu=2"], {}, None),
+        (["--gres=gpu:2"], {}, None),
+    ],
+)
+def test_ranks_see_all_gpus_unless_the_user_binds_them(
+    fake, monkeypatch, capsys, options, variables, binding
+):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    write_machine(f"options = {options}")
+    assert fake.submit("--dry-run") == 0
+    found = re.findall(r"^#SBATCH --gpu-bind=(.*)", capsys.readouterr().out, re.M)
+    assert found == ([binding] if binding else [])
+
+
+def test_the_launcher_may_request_or_bind_gpus():
+    assert gpus.hides_gpus("", ["srun", "--gpus-per-task", "1"])
+    assert not gpus.hides_gpus(
+        "#SBATCH --gpus-per-task=1", ["srun", "--gpu-bind=closest"]
+    )

@@ -26,6 +26,13 @@ def read_notes(submit_folder, slurm_control, capsys):
         ("PENDING", "Priority", "Priority"),
         ("PENDING", "ReqNodeNotAvail, UnavailableNodes:n[a-b]", "n[a-b]"),
         ("PENDING", "MaxMemPerLimit", "then run `scancel 101` and submit again"),
+        (
+            "PENDING",
+            "QOSMaxNodePerJobLimit",
+            "--nodes, then run `scancel 101` and submit again",
+        ),
+        ("PENDING", "QOSGrpGRES", "--nodes, then run `scancel 101` and submit again"),
+        ("PENDING", "JobHeldUser", "run `scontrol release 101`, or `scancel 101`"),
         ("FAILED", "BadConstraints", "then submit again"),
         ("TIMEOUT", "TimeLimit", "TimeLimit"),
     ],

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from dsgd_bench.batch.slurm import reasons
 from dsgd_bench.batch.slurm.options import find_value
 from dsgd_bench.batch.slurm.partitions import SlurmCluster
 from dsgd_bench.cli import dispatch
@@ -71,8 +72,35 @@ def test_sizes_follow_each_other_and_the_jobs_of_earlier_commands(
     run_submit()
     assert read_dependencies() == ["afterok:7", "afterok:7,afterany:101"]
     (slurm_control / "queue").write_text("101|COMPLETED\n102|RUNNING\n")
-    run_submit("--set=study.ranks=2")
+    run_submit("--set=study.ranks=5")
     assert read_dependencies()[-1] == "afterok:7,afterany:102"
+    run_submit("--set=study.ranks=2")  # one node shares no switch with them
+    assert read_dependencies()[-1] == "afterok:7"
+
+
+@pytest.mark.parametrize(
+    ("reason", "first", "later"),
+    [
+        ("Priority", "afterany:101", "afterany:101:102"),
+        ("QOSMaxJobsPerUserLimit", "afterany:101", "afterany:101:102"),
+        ("QOSMinNode", "", "afterany:102"),
+        ("AssocMaxGRESPerJob", "", "afterany:102"),
+        ("QOSMaxGRESPerUser", "afterany:101", ""),
+        ("JobHeldUser", "afterany:101", ""),
+        ("launch_failed_requeued_held", "afterany:101", ""),
+    ],
+)
+def test_no_job_follows_one_that_may_never_start(
+    reason, first, later, submit_folder, monkeypatch
+):
+    def query(record):
+        return [reason if record.job == "101" else "Dependency"]
+
+    replace_in_file(submit_folder.parent / "bin/sbatch", (";cluster", ""))
+    monkeypatch.setattr(reasons, "_query_reasons", query)
+    run_submit()
+    run_submit("--set=study.ranks=5")
+    assert read_dependencies() == ["", first, later]
 
 
 @pytest.mark.parametrize(

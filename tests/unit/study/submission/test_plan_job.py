@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
+from dsgd_bench.batch.slurm import reasons
 from dsgd_bench.batch.slurm.options import find_value, split_dependency
 from dsgd_bench.batch.slurm.partitions import SlurmCluster
 from dsgd_bench.cli import dispatch
@@ -109,9 +110,40 @@ def test_a_smaller_size_waits_for_the_largest_one(slurm, capsys):
     for _ in range(2):
         assert slurm.submit("--set=study.ranks=1,2,4") == 0
     assert "the sweep on 4 ranks is in the job 101" in capsys.readouterr().out
-    assert [record.ranks for record in slurm.records().values()] == [4, 2, 1]
-    smallest = "afterok:101,afterany:102"
-    assert read_dependencies(slurm) == ["afterok:7", "afterok:101", smallest]
+    assert [record.ranks for record in slurm.records().values()] == [4, 1, 2]
+    last = "afterok:101,afterany:102"
+    assert read_dependencies(slurm) == ["afterok:7", "afterok:101", last]
+
+
+def test_sizes_that_need_only_the_pilot_run_from_the_smallest_up(slurm):
+    kind = "--set=algorithm.kind=allreduce"
+    assert slurm.submit(kind, "--set=study.ranks=2,8,4") == 0
+    assert [record.ranks for record in slurm.records().values()] == [2, 4, 8]
+    assert read_dependencies(slurm) == ["", "afterok:101", "afterok:101,afterany:102"]
+
+
+def hold_first_job(monkeypatch, reason):
+    monkeypatch.setattr(
+        reasons, "_query_reasons", lambda record: [reason] * (record.job == "101")
+    )
+
+
+def test_no_job_is_queued_behind_an_unstartable_one_that_it_needs(
+    slurm, monkeypatch, capsys
+):
+    hold_first_job(monkeypatch, "QOSMaxNodePerJobLimit")
+    for _ in range(2):
+        assert slurm.submit("--set=study.ranks=2,4") == 2
+        assert "job 101, which cannot start: Slurm's" in capsys.readouterr().err
+    assert slurm.sbatch_calls() == 1
+
+
+def test_a_new_size_runs_the_pilot_of_a_held_job(slurm, monkeypatch):
+    kind = "--set=algorithm.kind=allreduce"
+    assert slurm.submit(kind, "--set=study.ranks=2") == 0
+    hold_first_job(monkeypatch, "JobHeldAdmin")
+    assert slurm.submit(kind, "--set=study.ranks=2,4") == 0
+    assert read_dependencies(slurm) == ["", ""]
 
 
 def test_a_job_starts_no_run_that_exceeds_it(slurm, capsys):
