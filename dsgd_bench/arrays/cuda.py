@@ -7,6 +7,7 @@ synchronize its stream before it passes data to MPI, another thread or another p
 CuPy's ROCm build has the same interface; see `gpu_platforms` for the differences.
 """
 
+import ctypes
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -23,7 +24,7 @@ from dsgd_bench.arrays import convnet, hip
 from dsgd_bench.arrays.blas import PRECISIONS, Blas
 from dsgd_bench.arrays.buffer_pool import BufferPool
 from dsgd_bench.arrays.convnet import ConvKernels
-from dsgd_bench.arrays.cublas import Cublas
+from dsgd_bench.arrays.cublas import Cublas, find_loaded_library
 from dsgd_bench.arrays.cuda_environment import (
     advise_on_missing_gpu,
     check_pytorch,
@@ -55,6 +56,7 @@ MAX_STAGED_BYTES = 2**16
 """Largest array for ``cupy.array``, whose pinned copy would stay in CuPy's pool."""
 
 HOST_ALLOC_PORTABLE = 1
+P2P_NATIVE_ATOMICS = 3
 
 MIN_BFLOAT16_CAPABILITY = 80
 """Minimum compute capability for TF32 and bfloat16 matrix products."""
@@ -172,6 +174,15 @@ class Gpu(Device):
     def identifier(self) -> str:
         """PCI bus ID. Ranks on one host with the same ID share the GPU."""
         return str(cupy.cuda.Device(self.number).pci_bus_id)
+
+    def has_atomics_with(self, number: int) -> bool:
+        """Return whether the driver has atomic operations on a peer's memory."""
+        if PLATFORM is ROCM:  # only the self-test of IPC decides
+            return True
+        query = ctypes.CDLL(find_loaded_library("libcuda.so")).cuDeviceGetP2PAttribute
+        value = ctypes.c_int(0)
+        status = query(ctypes.byref(value), P2P_NATIVE_ATOMICS, self.number, number)
+        return not status and bool(value.value)
 
     def limit_memory(self, ranks: int, share: float) -> None:
         """Limit this rank's memory pool to ``share / ranks`` of the GPU's memory."""

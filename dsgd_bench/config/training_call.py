@@ -144,6 +144,7 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
     counts_tokens: bool = False,
     has_sampler: bool = False,
     max_grad_norm: float = 0.0,
+    transport: str = "",
     differences: Sequence[str] = (*DIFFERENCES_FROM_DDP, CLIPPING),
 ) -> list[str]:
     """Return the imports and the calls around ``...``, which stands for the loop.
@@ -192,6 +193,8 @@ def format_training_call(  # noqa: PLR0913 (the options are keyword-only)
         steps_per_epoch=f"len(loader) // {accumulation}",
         max_grad_norm=f"{max_grad_norm:g}" if max_grad_norm else "",
     )
+    if transport:
+        arguments.append(f"transport={_format_value(transport)}")
     lines += differences
     lines += wrap_call("optimizer = DistributedOptimizer", arguments, ".start()")
     loop = format_loop(batch, accumulation, counts_tokens=counts_tokens)

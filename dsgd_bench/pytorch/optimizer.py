@@ -130,7 +130,7 @@ class DistributedOptimizer(Optimizer):
     transport : str
         How vectors travel: ``shared`` or ``mpi`` on the CPU, and ``staged``,
         ``gpu-aware`` or ``ipc`` on a GPU. ``auto`` picks the best that passes a test,
-        but never ``gpu-aware``.
+        but never ``gpu-aware``, whose test can crash with a faulty MPI library.
     collectives : "auto", "nccl" or "mpi"
         The library for collectives on a GPU.
     timeout : float

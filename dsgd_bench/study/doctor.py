@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import numpy as np
@@ -24,6 +24,7 @@ from dsgd_bench.batch import job_env
 from dsgd_bench.errors import ConfigError, FabricError, GpuError, LaunchError
 from dsgd_bench.fabric import preflight
 from dsgd_bench.fabric.gpu import ipc_fallback
+from dsgd_bench.fabric.gpu.ipc_fallback import IpcFailure
 from dsgd_bench.host import (
     cgroups,
     cma,
@@ -100,9 +101,9 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
         The hard limit on locked memory in bytes, for each host on which it is low.
     host_packages : dict of str to list of Package
         The Python packages that the ranks import, by host.
-    ipc_failure : str or None
-        Why the GPU ranks of a host cannot share windows; empty if they can, and None if
-        that was not tested.
+    ipc_failure : IpcFailure or None
+        Why the GPU ranks of a host cannot share windows; with empty fields if they can,
+        and None if that was not tested.
     is_gpu_aware : bool
         Whether the MPI library reports on all ranks that it accepts GPU buffers.
     """
@@ -121,7 +122,7 @@ class MpiDiagnostics(msgspec.Struct, frozen=True):
     network: network_paths.NetworkUse | None = None
     low_lock_limits: dict[str, int] = {}
     host_packages: dict[str, list[packages.Package]] = {}
-    ipc_failure: str | None = None
+    ipc_failure: IpcFailure | None = None
     is_gpu_aware: bool = False
 
 
@@ -400,8 +401,8 @@ def _check_ipc(result: MpiDiagnostics) -> list[Diagnostic]:
         if not any((package.name, package.version) == faulty for package in imported):
             return []
         failure = ipc_fallback.FAULTY_CUPY
-    if failure:
-        return [Diagnostic("GPU windows", ipc_fallback.explain_fallback(failure), NOTE)]
+    if failure.kind:
+        return [Diagnostic("GPU windows", failure.explain(), NOTE)]
     return [Diagnostic("GPU windows", "the ranks of a host share them by IPC", OK)]
 
 
@@ -516,22 +517,22 @@ def _test_all_reduce(fabric: "MpiFabric") -> network_paths.NetworkUse | None:
     return network_paths.identify_network(list(hosts.values()), least_bytes)
 
 
-def _test_ipc(fabric: "MpiFabric") -> str | None:
+def _test_ipc(fabric: "MpiFabric") -> IpcFailure | None:
     """Return `MpiDiagnostics.ipc_failure`; collective."""
     node = fabric.partition(fabric.nodes().index(fabric.nodes()[fabric.rank]))
     has_gpu, failure = False, None
     if node.size > 1:
         with suppress(ConfigError, GpuError):  # the line on the GPU explains these
-            arrays.get_device("cuda", node.rank)
+            gpu: Any = arrays.get_device("cuda", node.rank)
             _compile_gpu_kernels()
             has_gpu = True
     if all(node.gather(has_gpu)):
         from dsgd_bench.fabric.gpu.ipc_self_test import IpcSelfTest
 
-        failure = IpcSelfTest(node).run()
+        failure = IpcSelfTest(node, gpu).run() or IpcFailure("", "")
     node.close()
     tested = [each for each in fabric.gather(failure) if each is not None]
-    return max(tested, key=bool, default=None)
+    return max(tested, default=None)
 
 
 def run_rank(ranks: int, mode: str, *, tests_ipc: bool = True) -> int:

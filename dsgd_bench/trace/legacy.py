@@ -34,12 +34,14 @@ Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 """
 
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.fabric.columns import COLUMN_NAMES, OPTIONAL_COLUMNS
+from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.host.network_paths import PATH_COUNTERS
 from dsgd_bench.trace import staleness
 from dsgd_bench.trace.variables import (
@@ -113,6 +115,27 @@ def staleness_definition(kind: str) -> str:
     Schema 1 traces contain only AllReduce-SGD and the variants of AD-PSGD.
     """
     return ALGORITHMS[kind].staleness if kind in ALGORITHMS else "none"
+
+
+def split_transport_reason(provenance: dict[str, Any]) -> None:
+    """Add the fields of `GpuTransport` that releases up to 0.15.0 have in `why`."""
+    transport = provenance.get("gpu_transport")
+    if not isinstance(transport, dict) or "ipc_failure" in transport:
+        return
+    if not (why := str(transport.get("why"))).startswith("windows: "):
+        return
+    windows, _, messages = why.removeprefix("windows: ").rpartition("; messages: ")
+    several_hosts = "the ranks are on several hosts"
+    if windows.startswith(several_hosts) or messages.startswith(several_hosts):
+        for name, reason in ("windows", windows), ("messages", messages):
+            transport[f"{name}_why"] = reason.partition(f"{several_hosts}, and ")[2]
+    elif transport.get("windows") == "staged" and windows != "not requested":
+        kind = ipc_fallback.HIDDEN_GPUS
+        if windows.startswith("CuPy"):
+            kind = ipc_fallback.CUPY
+        elif "not atomic" in windows or "PeerAccessUnsupported" in windows:
+            kind = ipc_fallback.UNSUPPORTED
+        transport.update(windows_why=windows, ipc_failure=kind)
 
 
 def with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:

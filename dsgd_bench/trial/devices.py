@@ -80,7 +80,7 @@ def empty_torch_cache() -> None:
         empty_cache()
 
 
-def with_transport(  # noqa: PLR0913
+def with_transport(
     fabric: Fabric,
     device: Device,
     transport: str,
@@ -88,8 +88,7 @@ def with_transport(  # noqa: PLR0913
     gpu: GpuSpec | None = None,
     *,
     has_collectives: bool = True,
-    needs_atomics: bool = True,
-    has_step_collectives: bool = True,
+    **options: Any,
 ) -> Fabric:
     """Return a fabric that can transfer vectors stored on `device`; collective.
 
@@ -103,10 +102,8 @@ def with_transport(  # noqa: PLR0913
         The machine file's GPU settings, which select the library for collectives.
     has_collectives : bool
         Whether collectives on GPU vectors are expected. If not, NCCL is not set up.
-    needs_atomics : bool
-        Whether vector windows may be accumulated into, which not all GPUs can do.
-    has_step_collectives : bool
-        Whether collectives on GPU vectors may run during the steps.
+    **options
+        The keyword-only arguments of `create_gpu_fabric`.
 
     Raises
     ------
@@ -130,8 +127,7 @@ def with_transport(  # noqa: PLR0913
         gpu.collectives if has_collectives else "none",
         gpu.nccl_timeout,
         model_bytes,
-        needs_atomics=needs_atomics,
-        has_step_collectives=has_step_collectives,
+        **options,
     )
 
 

@@ -122,14 +122,17 @@ def create_device_fabric(fabric: Fabric) -> Any:
     from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
 
     if transport.startswith("two-nodes"):
-        from dsgd_bench.fabric.gpu import gpu_aware_verdict as verdicts
+        from dsgd_bench.fabric.gpu.gpu_aware_verdict import Verdict
 
         hosts = [f"node{rank % 2}" for rank in range(fabric.size)]
         fabric.nodes = lambda: hosts
+        verdict = None
         if transport == "two-nodes":
             mock_gpu.make_gpu_aware(fabric)
-            verdicts.received = verdicts.Verdict("", "", frozenset(hosts))
-        return create_gpu_fabric(fabric, gpu, "auto", needs_atomics=False)
+            verdict = Verdict("", "", frozenset(hosts))
+        return create_gpu_fabric(
+            fabric, gpu, "auto", needs_atomics=False, verdict=verdict
+        )
     if transport == "nccl":
         from tests.support.gpu import mock_nccl
 

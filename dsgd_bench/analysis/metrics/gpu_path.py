@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.fabric.gpu import ipc_fallback
 
 NCCL, GPU_AWARE, IPC, STAGED = PATHS = "nccl", "gpu-aware", "ipc", "staged"
 
@@ -42,10 +41,17 @@ def explain_staging(run: RunMetrics) -> str:
         return ""
     if run.fabric == "virtual":
         return 'the machine file does not have gpu.transport = "gpu-aware"'
-    windows, messages = ipc_fallback.parse_reason(str(transport.get("why")))
-    reason = windows if facts.uses_windows else messages
-    _, is_between_nodes, cause = reason.partition(ipc_fallback.BETWEEN_HOSTS)
-    return cause if is_between_nodes else ""
+    key = "windows_why" if facts.uses_windows else "messages_why"
+    return str(transport.get(key, ""))
+
+
+def choose_loop_transport(run: RunMetrics) -> str:
+    """Return the `transport` that gives a loop a run's path; "" if the default does."""
+    transport, path = _find_transport(run) or {}, find_gpu_path(run)
+    if path == GPU_AWARE:
+        return path
+    is_staged = run.trial.nodes == 1 and transport.get("windows") == path == STAGED
+    return STAGED if is_staged and not transport.get("ipc_failure") else ""
 
 
 def _find_transport(run: RunMetrics) -> Mapping[str, str] | None:

@@ -8,7 +8,7 @@ from dsgd_bench.analysis.metrics.gpu_path import IPC, NCCL, STAGED, find_gpu_pat
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.metrics.slow_all_reduces import lacks_node_sum
 from dsgd_bench.arrays.compiled import NUMPY
-from dsgd_bench.fabric.gpu import ipc_fallback
+from dsgd_bench.fabric.gpu.ipc_fallback import IpcFailure
 from dsgd_bench.host.placement import have_spare_cpus
 from dsgd_bench.io.phrases import join_names
 
@@ -62,14 +62,20 @@ def select_on_slow_mpi(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
     return list(filter(crosses_nodes_by_mpi, runs)) if find_slow_mpi(runs) else []
 
 
-def find_ipc_failure(run: RunMetrics) -> str:
-    """Return why a run's vectors were staged instead of using CUDA IPC, or ``""``."""
+def find_ipc_failure(run: RunMetrics) -> IpcFailure | None:
+    """Return why a run's vectors were staged instead of using CUDA IPC, if so."""
     transport, facts = run.provenance.get("gpu_transport"), run.trial.facts
     is_staged = find_gpu_path(run) == STAGED or (facts and facts.uses_windows)
     if not (isinstance(transport, Mapping) and is_staged):
-        return ""
-    windows, why = str(transport.get("windows")), str(transport.get("why"))
-    return ipc_fallback.find_failure(windows, why)
+        return None
+    kind, cause = transport.get("ipc_failure"), transport.get("windows_why")
+    return IpcFailure(str(kind), str(cause)) if kind else None
+
+
+def lacks_ipc(run: RunMetrics) -> bool:
+    """Return whether a run was staged, although its machine could have had IPC."""
+    failure = find_ipc_failure(run)
+    return bool(failure and failure.remedy)
 
 
 def select_on_numpy(runs: Sequence[RunMetrics]) -> list[RunMetrics]:
@@ -134,7 +140,7 @@ HANDICAPS: dict[str, Callable[[Sequence[RunMetrics]], list[RunMetrics]]] = {
     "with NCCL on TCP sockets": select_on_sockets,
     "without shared memory": lambda runs: list(filter(lacks_node_sum, runs)),
     "on a slower network than NCCL": select_on_slow_mpi,
-    "without CUDA IPC": lambda runs: list(filter(find_ipc_failure, runs)),
+    "without CUDA IPC": lambda runs: list(filter(lacks_ipc, runs)),
     "without the compiled kernels": select_on_numpy,
     "without asynchronous RMA progress": select_without_progress,
     "with dense messages": select_with_dense_messages,

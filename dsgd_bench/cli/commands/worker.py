@@ -44,15 +44,14 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run this process as one rank of a trial."""
     gc.disable()  # until the imports are done; see `rank_process.main`
+    from dsgd_bench.fabric.gpu.gpu_aware_verdict import Verdict
     from dsgd_bench.study.ranks import rank_process
 
-    if arguments.gpu_verdict:
-        from dsgd_bench.fabric.gpu import gpu_aware_verdict as verdicts
-
-        verdicts.received = verdicts.Verdict.decode(arguments.gpu_verdict)
+    word = arguments.gpu_verdict
     return rank_process.main(
         arguments.job,
         arguments.probe,
         is_series=arguments.series,
         planned_nodes=arguments.planned_nodes,
+        gpu_verdict=Verdict.decode(word) if word else Verdict(),
     )

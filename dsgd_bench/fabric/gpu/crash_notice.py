@@ -38,11 +38,9 @@ def announced_test(rank: int) -> Iterator[None]:
         printing.print_stderr(ENDED)
 
 
-def explain_crash(cause: str, output: str = "") -> str:
-    """Add the likely cause if this rank, or the job's `output`, ended in the test."""
-    if _is_testing[0] or output.rfind(STARTED) > output.rfind(ENDED):
-        return explain_failure(cause)
-    return cause
+def explain_crash(cause: str) -> str:
+    """Add the likely cause if this rank has ended in the test."""
+    return explain_failure(cause) if _is_testing[0] else cause
 
 
 def explain_failure(cause: str) -> str:

@@ -11,17 +11,17 @@ Collectives take the path of messages unless NCCL runs them (see `nccl_setup`).
     through CUDA IPC. This requires a single host.
 ``gpu-aware``
     MPI accesses GPU memory. A library may report that support and then crash, so this
-    needs a `gpu_aware_verdict` or, for messages, a request. Windows use IPC within a
-    host. ``MPI_Iallreduce`` is always staged: CUDA-aware Open MPI reduces its buffers
-    on the CPU and crashes.
+    needs a `gpu_aware_verdict`. Ranks of the user's own launch have none, and test it
+    themselves on request. Windows use IPC within a host. ``MPI_Iallreduce`` is always
+    staged: CUDA-aware Open MPI reduces its buffers on the CPU and crashes.
 
 With every transport, a thread synchronizes with the GPU before its results become
 visible to others: before an MPI call, and before and after a helper's task.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, cast
 
@@ -37,7 +37,7 @@ from dsgd_bench.errors import ConfigError, FabricError
 from dsgd_bench.fabric.all_reduce_methods import PROVENANCE_KEY
 from dsgd_bench.fabric.base import BackgroundThread, Fabric, Messages, VectorWindow
 from dsgd_bench.fabric.gpu import crash_notice, ipc_fallback
-from dsgd_bench.fabric.gpu.gpu_aware_verdict import find_verdict
+from dsgd_bench.fabric.gpu.gpu_aware_verdict import Verdict
 from dsgd_bench.fabric.gpu.ipc_collectives import IpcCollectives
 from dsgd_bench.fabric.gpu.ipc_messages import IpcMessages, MessageBuffers
 from dsgd_bench.fabric.gpu.ipc_self_test import TEST_ELEMENTS, IpcSelfTest
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 GpuTransportSetting = Literal["auto", "staged", "gpu-aware", "ipc"]
 
-AWARE_WORKS = "GPU-aware MPI works"
+SEVERAL_HOSTS = "the ranks are on several hosts"
 
 
 @dataclass(frozen=True)
@@ -70,13 +70,24 @@ class GpuTransport:
     ----------
     windows, messages : str
         ``"staged"``, ``"ipc"`` or ``"gpu-aware"``.
+    windows_why, messages_why : str
+        The obstacle to a faster transport, as a clause; empty if there was none.
+    ipc_failure : str
+        The `IpcFailure.kind`, if the test of IPC has failed.
     why : str
-        Short reason for the choice.
+        Both obstacles in one line, for the reader of a trace.
     """
 
     windows: str
     messages: str
-    why: str
+    windows_why: str = ""
+    messages_why: str = ""
+    ipc_failure: str = ""
+    why: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        windows, messages = self.windows_why or "-", self.messages_why or "-"
+        object.__setattr__(self, "why", f"windows: {windows}; messages: {messages}")
 
 
 def create_gpu_fabric(  # noqa: PLR0913
@@ -88,14 +99,18 @@ def create_gpu_fabric(  # noqa: PLR0913
     model_bytes: int = 0,
     *,
     needs_atomics: bool = True,
-    has_step_collectives: bool = True,
+    has_step_collectives: bool = False,
+    verdict: Verdict | None = None,
+    tests_windows: bool = False,
 ) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
     `fabric` must be an MPI fabric, because simulated ranks compute on the host. NCCL is
     prepared for a model of `model_bytes`. Unless `needs_atomics` is true, no vector
     window may be accumulated into. `has_step_collectives` says whether NCCL would run
-    during the steps. The other arguments are keys of `GpuSpec`.
+    during the steps. Ranks that dsgd-bench has launched have a `verdict`, which no
+    request overrides. In others, `tests_windows` extends a request for GPU-aware MPI to
+    the windows between hosts. The other arguments are keys of `GpuSpec`.
 
     Raises
     ------
@@ -103,12 +118,28 @@ def create_gpu_fabric(  # noqa: PLR0913
         If the requested transport or library does not work on this system.
     """
     mpi = cast("MpiFabric", fabric)
+    is_beside_nccl = has_step_collectives and collectives != "mpi"
+    if requested == "gpu-aware" and (verdict or is_beside_nccl):
+        requested = "auto"
     choose = partial(choose_transport, mpi, gpu, requested, needs_atomics)
     key = "GPU transport", requested, needs_atomics
     transport = job_cache.compute_once(mpi, key, choose)
     if requested != "staged" and len(set(mpi.nodes())) > 1:
-        is_beside_nccl = has_step_collectives and collectives != "mpi"
-        transport = _choose_between_hosts(mpi, requested, needs_atomics, is_beside_nccl)
+        verdict = verdict or Verdict()
+        verdict = verdict.restrict(mpi.nodes(), is_beside_nccl=is_beside_nccl)
+        messages, windows = verdict.messages, verdict.windows
+        if needs_atomics:
+            windows = "the algorithm may need atomic operations on vectors"
+        if requested == "gpu-aware":  # its messages have passed their test above
+            messages = ""
+            if tests_windows and not needs_atomics:
+                windows = _test_gpu_aware_windows(mpi, gpu, model_bytes)
+        transport = GpuTransport(
+            "staged" if windows else "gpu-aware",
+            "staged" if messages else "gpu-aware",
+            windows,
+            messages,
+        )
     library, nccl = choose_collectives(mpi, gpu, collectives, nccl_timeout, model_bytes)
     gpu_fabric = GpuFabric(mpi, gpu, transport, library, nccl)
     if nccl is None and transport.messages != "ipc":
@@ -130,60 +161,47 @@ def choose_transport(
         If the requested transport does not work on this system.
     """
     if requested == "staged":
-        return GpuTransport("staged", "staged", "requested")
-    ipc_failure = _test_ipc(fabric, needs_atomics)
-    if requested == "ipc" and ipc_failure:
-        _reject_transport(requested, ipc_failure)
+        return GpuTransport("staged", "staged")
     is_aware = requested == "gpu-aware"
-    if is_aware and (failure := _test_gpu_aware_mpi(fabric, gpu)):
-        _reject_transport(requested, failure)
-    if not (ipc_failure or is_aware):
-        return GpuTransport("ipc", "ipc", "IPC works")
-    return GpuTransport(
-        windows="staged" if ipc_failure else "ipc",
-        messages="gpu-aware" if is_aware else "staged",
-        why=ipc_fallback.format_reason(
-            ipc_failure or "IPC works",
-            AWARE_WORKS if is_aware else ipc_fallback.NOT_REQUESTED,
-        ),
-    )
+    if is_aware and (obstacle := _test_gpu_aware_mpi(fabric, gpu)):
+        _reject_transport(requested, obstacle)
+    if len(set(fabric.nodes())) > 1:
+        if requested == "ipc":
+            _reject_transport(requested, SEVERAL_HOSTS)
+        return GpuTransport("staged", "gpu-aware" if is_aware else "staged")
+
+    failure = IpcSelfTest(fabric, gpu, needs_atomics).run()
+    if failure is None:
+        return GpuTransport("ipc", "gpu-aware" if is_aware else "ipc")
+    if requested == "ipc":
+        _reject_transport(requested, failure.cause, failure.remedy)
+    messages, messages_why = "staged", failure.cause
+    if is_aware:
+        messages, messages_why = "gpu-aware", ""
+    elif failure == ipc_fallback.NOT_ATOMIC and not IpcSelfTest(fabric, gpu).run():
+        messages, messages_why = "ipc", ""
+    return GpuTransport("staged", messages, failure.cause, messages_why, failure.kind)
 
 
-def _choose_between_hosts(
-    fabric: Fabric,
-    requested: GpuTransportSetting,
-    needs_atomics: bool,
-    is_beside_nccl: bool,
-) -> GpuTransport:
-    """Return GPU-aware MPI where this launch's verdict or a request admits it."""
-    is_auto = requested == "auto"
-    verdict = find_verdict(fabric.nodes(), is_beside_nccl=is_beside_nccl and is_auto)
-    messages, windows = verdict.messages if is_auto else "", verdict.windows
-    if needs_atomics:
-        windows = windows or "the algorithm may need atomic operations on vectors"
-    paths, reasons = [], []
-    for failure in (windows, messages):
-        paths.append("staged" if failure else "gpu-aware")
-        reasons.append(ipc_fallback.BETWEEN_HOSTS + failure if failure else AWARE_WORKS)
-    return GpuTransport(paths[0], paths[1], ipc_fallback.format_reason(*reasons))
-
-
-def _reject_transport(requested: GpuTransportSetting, failure: str) -> NoReturn:
-    remedy = "use"
-    if requested == "ipc" and failure != ipc_fallback.SEVERAL_HOSTS:
-        remedy = f"{ipc_fallback.choose_remedy(failure)}, or use"
+def _reject_transport(requested: str, cause: str, remedy: str = "") -> NoReturn:
+    remedy = f"{remedy}, or use" if remedy else "use"
     raise ConfigError(
-        f"gpu.transport is {requested!r}, but {failure}: {remedy} 'staged', or 'auto' "
+        f"gpu.transport is {requested!r}, but {cause}: {remedy} 'staged', or 'auto' "
         "to select a transport that works (in the machine file, or as the argument "
         "transport of DistributedOptimizer)"
     )
 
 
-def _test_ipc(fabric: Fabric, needs_atomics: bool) -> str:
-    """Return why windows cannot be shared by IPC; empty if they can. Collective."""
-    if len(set(fabric.nodes())) > 1:
-        return ipc_fallback.SEVERAL_HOSTS
-    return IpcSelfTest(fabric, needs_atomics).run()
+def _test_gpu_aware_windows(fabric: "MpiFabric", gpu: Gpu, model_bytes: int) -> str:
+    """Return why windows must be staged between hosts; empty if not. Collective."""
+    from dsgd_bench.fabric.gpu.gpu_aware_self_test import GpuAwareSelfTest
+
+    by_host = sorted(range(fabric.size), key=fabric.nodes().__getitem__)
+    with (
+        closing(fabric.partition(0).renumber(by_host)) as private,
+        crash_notice.announced_test(fabric.rank),
+    ):
+        return GpuAwareSelfTest(private, gpu, model_bytes).test_windows()
 
 
 def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:

@@ -24,6 +24,9 @@ LENGTHS = (1, 1001, 2**18 + 1, 2**24)
 
 REPETITIONS = 3
 
+MODELS_PER_WINDOW = 4
+"""Size of the test's window. Some GPUs can register only a part of their memory."""
+
 IDLE_SECONDS = 0.5
 """Time for which the target of a timed transfer calls no MPI, as during a gradient."""
 
@@ -33,13 +36,13 @@ WRONG_DATA = "GPU-aware MPI delivered wrong data"
 class GpuAwareSelfTest:
     """Collective tests that return why vectors must be staged; empty if they need not.
 
-    The ranks must be ordered by host.
+    The ranks must be ordered by host. `model_bytes` is the size of the largest model.
     """
 
-    def __init__(self, fabric: MpiFabric, gpu: Gpu) -> None:
+    def __init__(self, fabric: MpiFabric, gpu: Gpu, model_bytes: int = 0) -> None:
         self._fabric, self._gpu = fabric, gpu
         self._paths = [
-            GpuFabric(fabric, gpu, GpuTransport(path, path, "test"))
+            GpuFabric(fabric, gpu, GpuTransport(path, path))
             for path in ("gpu-aware", "staged")
         ]
         hosts = fabric.nodes()
@@ -47,7 +50,10 @@ class GpuAwareSelfTest:
         self._shift = shift = max(map(hosts.count, set(hosts)))
         self._target = (fabric.rank + shift) % fabric.size
         self._source = (fabric.rank - shift) % fabric.size
-        self._base = gpu.put((np.arange(LENGTHS[-1]) % 251).astype(np.float32))
+        self._model_length = -(-model_bytes // np.dtype(np.float32).itemsize)
+        length = max(self._model_length, LENGTHS[-1])
+        self._base = gpu.put(np.resize(np.arange(251, dtype=np.float32), length))
+        self._window_length = max(MODELS_PER_WINDOW * self._model_length, length)
         self._round, self._is_correct = 0, True
 
     def test_messages(self) -> str:
@@ -78,15 +84,16 @@ class GpuAwareSelfTest:
     def test_windows(self) -> str:
         """Test puts and gets, with a kernel that reads right after each."""
         with closing(self._fabric.partition(self._host)) as node:
-            failure = IpcSelfTest(node).run()
-        if failure := max(self._fabric.gather(failure)):
-            return str(failure)
+            failure = IpcSelfTest(node, self._gpu).run()
+        if failure := next(filter(None, self._fabric.gather(failure)), None):
+            return failure.cause
         self._is_correct = True
         direct, helper = self._paths[0], self._paths[0].helper()
         # A library may mistake a new allocation for the freed one, or fail only on a
         # helper thread, on which most algorithms transfer.
         for uses_helper in (False, True):
-            window, puts = direct.vectors(LENGTHS[-1], self._base), direct.words(1)
+            window = direct.vectors(self._window_length, self._base)
+            puts = direct.words(1)
             if uses_helper:
                 helper.start(partial(self._check_window, window, puts))
                 helper.join()
@@ -101,7 +108,8 @@ class GpuAwareSelfTest:
     def _check_window(self, window: VectorWindow, puts: WordWindow) -> None:
         fabric, rank, first_round = self._fabric, self._fabric.rank, self._round
         for length in self._iterate_rounds():
-            part, sent = slice(0, length), self._make_vector(length, rank)
+            part = slice(self._window_length - length, self._window_length)
+            sent = self._make_vector(length, rank)
             window.put(sent, self._target, part)
             window.flush(self._target)
             puts.add(1, self._target, 0)
@@ -118,7 +126,7 @@ class GpuAwareSelfTest:
     def _time_window(self, fabric: GpuFabric) -> float:
         """Return the seconds of puts and gets, which the hosts make in two turns."""
         window = fabric.vectors(LENGTHS[-1], self._base)
-        whole, vector = slice(0, LENGTHS[-1]), self._base.copy()
+        whole, vector = slice(0, LENGTHS[-1]), self._base[: LENGTHS[-1]].copy()
 
         def time_transfers() -> float:
             started = time.perf_counter()
@@ -149,7 +157,8 @@ class GpuAwareSelfTest:
 
     def _iterate_rounds(self) -> Iterator[int]:
         """Yield lengths; each round has other values, so that stale ones are wrong."""
-        for length in LENGTHS * REPETITIONS:
+        largest = (self._model_length,) if self._model_length > LENGTHS[-1] else ()
+        for length in largest + LENGTHS * REPETITIONS:
             self._round += 1
             yield length
 

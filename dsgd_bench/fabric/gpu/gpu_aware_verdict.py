@@ -19,21 +19,16 @@ class Verdict(msgspec.Struct, frozen=True):
         """Return one word that needs no quoting in a command line."""
         return base64.urlsafe_b64encode(msgspec.json.encode(self)).decode()
 
+    def restrict(self, hosts: list[str], *, is_beside_nccl: bool) -> "Verdict":
+        """Return the verdict for a trial on `hosts`."""
+        if self.windows and self.messages:
+            return self
+        reason = BESIDE_NCCL if is_beside_nccl else ""
+        if not self.hosts.issuperset(hosts):
+            reason = "GPU-aware MPI was tested on other hosts"
+        return Verdict(reason, reason) if reason else self
+
     @classmethod
     def decode(cls, word: str) -> "Verdict":
         """Parse the result of `encode`, or raise a `ValueError`."""
         return msgspec.json.decode(base64.urlsafe_b64decode(word), type=cls)
-
-
-received = Verdict()
-"""The verdict with which this rank was launched."""
-
-
-def find_verdict(hosts: list[str], *, is_beside_nccl: bool) -> Verdict:
-    """Return the verdict for a trial on `hosts`."""
-    if received.windows and received.messages:
-        return received
-    reason = BESIDE_NCCL if is_beside_nccl else ""
-    if not received.hosts.issuperset(hosts):
-        reason = "GPU-aware MPI was tested on other hosts"
-    return Verdict(reason, reason) if reason else received

@@ -272,11 +272,14 @@ class DistributedRun:
             self._x.nbytes,
             settings.gpu,
             needs_atomics=settings.algorithm.needs_atomics,
+            tests_windows=settings.algorithm.uses_windows,
         )
         self._fabric, self._ledger = fabric, fabric.ledger
         if device.kind != "cpu" and ranks.rank == 0:
             has_ipc = cast(Any, fabric).transport.messages == "ipc"
-            warn_of_fallback(asdict(cast(Any, fabric).collectives), has_ipc=has_ipc)
+            if settings.gpu.collectives == "auto" and ranks.size > 1:
+                choice = asdict(cast(Any, fabric).collectives)
+                warn_of_fallback(choice, has_ipc=has_ipc)
             if settings.algorithm.uses_windows:
                 warn_of_staged_windows(asdict(cast(Any, fabric).transport))
         self._meeting = Meeting(self._mpi, fabric, self._workers, settings)

@@ -80,7 +80,7 @@ class GroupLink:
         self.group.vectors = devices.group_vectors(
             self.group, model.device(), x.size, x.dtype, transport, gpu
         )
-        if self._fabric.rank == 0:
+        if self._fabric.rank == 0 and gpu.collectives == "auto":
             choice = self.group.provenance.get("gpu_group_collectives")
             warn_of_fallback(choice, has_ipc=self.group.vectors.path == "ipc")
 

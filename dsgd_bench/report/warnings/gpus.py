@@ -14,7 +14,6 @@ from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.gpu_path import NCCL, STAGED, find_gpu_path
 from dsgd_bench.analysis.metrics.handicaps import crosses_nodes_by_mpi, find_ipc_failure
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
-from dsgd_bench.fabric.gpu import ipc_fallback
 from dsgd_bench.host import placement
 from dsgd_bench.host.affinity import CXI_VARIABLE, UCX_VARIABLE, Affinity, permits_ucx
 from dsgd_bench.io.escape import printable
@@ -71,12 +70,12 @@ def check_ipc_fallback(runs: Sequence[RunMetrics]) -> Iterator[str]:
         if failure := find_ipc_failure(run):
             names_by_failure[failure].append(name_kind(run.trial.algorithm))
     for failure, names in names_by_failure.items():
-        cause = printable(failure).replace(". ", "; ")  # it must stay one sentence
+        cause = printable(failure.cause).replace(". ", "; ")  # it stays one sentence
         algorithms = join_names(sorted(set(names)))
-        yield (
-            f"GPU {ipc_fallback.explain_fallback(cause, algorithms)}. Then run the"
-            " study again in another results folder."
-        )
+        text = f"GPU {failure._replace(cause=cause).explain(algorithms)}."
+        if failure.remedy:
+            text += " Then run the study again in another results folder."
+        yield text
 
 
 def check_staging_cores(runs: Sequence[RunMetrics]) -> Iterator[str]:

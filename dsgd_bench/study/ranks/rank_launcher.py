@@ -14,7 +14,7 @@ from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
 from dsgd_bench.study import allocation
 from dsgd_bench.study.ranks import launch, series, shared_folder
-from dsgd_bench.study.ranks.gpu_aware_launch import find_verdict
+from dsgd_bench.study.ranks.gpu_aware_launch import find_verdict, needs_test
 from dsgd_bench.study.ranks.series import Assignment, identify_series
 from dsgd_bench.study.ranks.watchdog import HeartbeatMonitor
 
@@ -78,7 +78,9 @@ class RankLauncher:
                 for trial in open_trials
             )
         )
-        if self._waiting and self._waiting.series_key != key:
+        if self._waiting and (
+            self._waiting.series_key != key or needs_test(job.trial, job.machine)
+        ):
             self.dismiss()
 
         with shared_folder.probe_file(folder.path) as probe, ExitStack() as cleanup:

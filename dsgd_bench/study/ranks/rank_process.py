@@ -31,6 +31,7 @@ from dsgd_bench.errors import (
     LaunchError,
     TrialError,
 )
+from dsgd_bench.fabric.gpu.gpu_aware_verdict import Verdict
 from dsgd_bench.fabric.mpi import initialization, job_cache
 from dsgd_bench.host import (
     environment,
@@ -107,12 +108,13 @@ def main(
     *,
     is_series: bool = False,
     planned_nodes: int = 0,
+    gpu_verdict: Verdict | None = None,
 ) -> int:
     """Run one rank of the job in the file `path`; return its exit status.
 
     `probe` names the launching process's `shared_folder.probe_file`. With `is_series`,
     the rank stays for further trials. Their traces record `planned_nodes` if the
-    launch has another number of nodes.
+    launch has another number of nodes. `gpu_verdict` decides on GPU-aware MPI.
     """
     prepare_process()
     milestones.record_phase_end("imports")
@@ -137,10 +139,11 @@ def main(
             milestones.record_phase_end("MPI_Init")
             watchdog.last_resort = False  # the launching process monitors the heartbeat
             watchdog.reconfigure(seconds, *_watchdog_arguments(fabric, folder))
+            launched = planned_nodes, gpu_verdict
             if is_series:
-                folder = _run_series(fabric, job, folder, watchdog, planned_nodes)
+                folder = _run_series(fabric, job, folder, watchdog, launched)
             else:
-                _run_launched_trial(fabric, job, folder, watchdog, planned_nodes)
+                _run_launched_trial(fabric, job, folder, watchdog, launched)
             watchdog.last_resort = True
             watchdog.reconfigure(
                 max(seconds, MIN_STARTUP_SECONDS), *_watchdog_arguments(fabric, folder)
@@ -165,9 +168,9 @@ def _run_launched_trial(
     job: Job,
     folder: TrialFolder,
     watchdog: Watchdog,
-    planned_nodes: int,
+    launched: tuple[int, Verdict | None],
 ) -> None:
-    arguments = fabric, job, folder, print_evaluation_progress, watchdog, planned_nodes
+    arguments = fabric, job, folder, print_evaluation_progress, watchdog, *launched
     run_or_abort(fabric, folder, partial(run_trial, *arguments))
 
 
@@ -176,7 +179,7 @@ def _run_series(
     job: Job,
     folder: TrialFolder,
     watchdog: Watchdog,
-    planned_nodes: int,
+    launched: tuple[int, Verdict | None],
 ) -> TrialFolder:
     """Run `job` and the rest of its `series`; return the last trial's folder.
 
@@ -187,7 +190,7 @@ def _run_series(
         while True:
             fabric = world.partition(0)
             with watch_trial(watchdog, world, fabric, folder, seconds):
-                _run_launched_trial(fabric, job, folder, watchdog, planned_nodes)
+                _run_launched_trial(fabric, job, folder, watchdog, launched)
                 fabric.close()
             del fabric
             devices.release_trial_memory(job.trial.compute)
@@ -364,13 +367,14 @@ def _heartbeat_file() -> Path | None:
     return Path(name) if name else None
 
 
-def run_trial(
+def run_trial(  # noqa: PLR0913, PLR0917
     fabric: "MpiFabric",
     job: Job,
     folder: TrialFolder,
     evaluating: ProgressCallback,
     watchdog: Watchdog,
     planned_nodes: int = 0,
+    gpu_verdict: Verdict | None = None,
 ) -> None:
     """Run this rank's part of a trial; rank 0 writes the outcome marker.
 
@@ -408,6 +412,7 @@ def run_trial(
             demand=job.demand,
             extend_watchdog=watchdog.extend,
             allow_setup=watchdog.allow_setup,
+            gpu_verdict=gpu_verdict,
         )
         _run_and_mark(run, fabric, folder)
         fabric.barrier()

@@ -6,7 +6,6 @@ from contextlib import suppress
 from dsgd_bench import trace
 from dsgd_bench.config import naming
 from dsgd_bench.errors import DsgdError, HangError, TraceError
-from dsgd_bench.fabric.gpu import crash_notice
 from dsgd_bench.host import cma, processes
 from dsgd_bench.io import files, printing
 from dsgd_bench.io.trial_folder import (
@@ -153,8 +152,7 @@ def _explain_exit_status(status: int, trial: Trial, folder: TrialFolder) -> str:
     cause = crash_output.find_crash(output)
     if not (cause or any(list_shards(folder.path))):  # the ranks have not begun
         cause = crash_output.find_last_message(output)
-    reason = ": ".join(filter(None, (reason, cause)))
-    return crash_notice.explain_crash(reason, output)
+    return ": ".join(filter(None, (reason, cause)))
 
 
 def _read_log(folder: TrialFolder) -> str:

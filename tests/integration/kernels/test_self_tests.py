@@ -71,11 +71,10 @@ def test_the_doctor_names_the_fallback(dsgd_bench):
     assert FALLBACK in output
 
 
-@pytest.mark.parametrize("launcher", [(), ("mpiexec", "-n", "2")])
-def test_a_crash_of_the_requested_test_names_its_cause(dsgd_bench, tmp_path, launcher):
+def test_a_crash_of_the_requested_test_names_its_cause(dsgd_bench, tmp_path):
     (tmp_path / "machine.toml").write_text('gpu.transport = "gpu-aware"')
     words = "run", "study.toml", "--machine", "machine.toml"
-    status, output = dsgd_bench(*words, launcher=launcher)
+    status, output = dsgd_bench(*words, launcher=("mpiexec", "-n", "2"))
     assert status != 0
     (error,) = tmp_path.glob("results/study/*/ERROR")
     for text in output, error.read_text():
@@ -84,5 +83,6 @@ def test_a_crash_of_the_requested_test_names_its_cause(dsgd_bench, tmp_path, lau
 
 
 def test_a_later_crash_is_not_blamed_on_the_test():
-    output = f"{crash_notice.STARTED}\n{crash_notice.ENDED}\nCaught signal 11"
-    assert crash_notice.explain_crash("a crash", output) == "a crash"
+    with crash_notice.announced_test(1):
+        assert crash_notice.LIKELY_CAUSE in crash_notice.explain_crash("a crash")
+    assert crash_notice.explain_crash("a crash") == "a crash"

@@ -100,6 +100,7 @@ Status cuGetErrorString(int, const char** text) { return reply(text, "emulated e
 Status cuDeviceGetCount(int* count) { return reply(count, 1); }
 Status cuDeviceGet(int* device, int ordinal) { return reply(device, ordinal); }
 Status cuDeviceGetAttribute(int* value, int, int) { return reply(value, 0); }
+Status cuDeviceGetP2PAttribute(int* value, int, int, int) { return reply(value, 1); }
 Status cuDeviceTotalMem_v2(size_t* bytes, int) { return reply(bytes, size_t{80} << 30); }
 
 Status cuDeviceGetName(char* name, int capacity, int)

@@ -31,7 +31,7 @@ def install(fault: str) -> None:
         arrays.ndarray.__dlpack_device__ = lambda x: x.values.__dlpack_device__()
     _plant_in_windows(fault)
     if "dsgd_bench.study.ranks.gpu_aware_launch" in sys.orig_argv:
-        _shorten_self_test()
+        shorten_self_test()
 
 
 def _plant_in_windows(fault: str) -> None:
@@ -41,7 +41,7 @@ def _plant_in_windows(fault: str) -> None:
 
     def faulty_put(window, values, rank, part):
         puts.append(rank)
-        if fault == "crash":
+        if fault == "crash" or (fault == "small aperture" and part.stop > 2**15):
             signal.raise_signal(signal.SIGSEGV)
         elif fault == "hang":
             signal.pause()
@@ -57,7 +57,7 @@ def _plant_in_windows(fault: str) -> None:
     DeviceWindow.put = faulty_put
 
 
-def _shorten_self_test() -> None:
+def shorten_self_test() -> None:
     from dsgd_bench.fabric.gpu import gpu_aware_self_test, staging
 
     def slow_down(owner, name):

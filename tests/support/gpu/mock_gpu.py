@@ -322,7 +322,10 @@ class Gpu:
     has_graphs = True
 
     def __init__(self, number: int = 0) -> None:
-        self.identifier = f"mock:{number}"
+        self.number, self.identifier = number, f"mock:{number}"
+
+    def has_atomics_with(self, number: int) -> bool:
+        return True
 
     def use(self) -> None:
         """Do nothing."""

@@ -29,7 +29,7 @@ def without_progress(runs):
 
 
 def without_ipc(runs):
-    transport = {"windows": "staged", "why": "windows: no handle; messages: default"}
+    transport = {"windows": "staged", "ipc_failure": "hidden-gpus"}
     return with_origin(runs, gpus=GPUS, gpu_transport=transport)
 
 

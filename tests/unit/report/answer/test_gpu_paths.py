@@ -2,8 +2,8 @@
 
 import pytest
 
+from dsgd_bench.analysis.metrics.gpu_path import choose_loop_transport
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
-from dsgd_bench.fabric.gpu.ipc_fallback import BETWEEN_HOSTS, format_reason
 from dsgd_bench.report.answer.verdict_reason import find_costliest_category
 from tests.support.runs.known_runs import change
 from tests.support.runs.report_verdicts import make_runs
@@ -11,11 +11,11 @@ from tests.unit.report.answer.test_answer import answer, note, summarize
 
 
 def make_row(kind, seconds, staging=0.0, path="staged", **provenance):
-    why = format_reason(*2 * [f"{BETWEEN_HOSTS}the test hung"])
+    why = dict.fromkeys(("windows_why", "messages_why"), "the test hung")
     provenance = {
         "gpus": [{"ranks": 1, "mps": False}] * 2,
         "gpu_collectives": {"library": "nccl"},
-        "gpu_transport": {"windows": path, "messages": path, "why": why},
+        "gpu_transport": {"windows": path, "messages": path} | why,
     } | provenance
     runs = make_runs(
         kind, *[seconds] * 4, spans={"compute": 1, "transfer": seconds - 1}
@@ -51,3 +51,31 @@ def test_all_reduce_over_ipc_is_fair_on_a_shared_gpu(sharing, is_handicap):
         for kind, seconds in (("allreduce", 2.0), ("adpsgd", 1.0))
     ]
     assert ("ran without NCCL" in answer(*rows).lead) == is_handicap
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_handicap"),
+    [("hidden-gpus", True), ("cupy", True), ("unsupported", False)],
+)
+def test_staging_is_a_handicap_only_if_the_node_could_have_ipc(kind, is_handicap):
+    transport = {"windows": "staged", "messages": "staged", "ipc_failure": kind}
+    rows = (
+        make_row("allreduce", 1.0),
+        make_row("adpsgd", 2.0, 0.05, gpu_transport=transport),
+    )
+    rows = [change(runs, "trial", nodes=1) for runs in rows]
+    assert ("ran without CUDA IPC" in answer(*rows).lead) == is_handicap
+
+
+@pytest.mark.parametrize(
+    ("path", "nodes", "argument"),
+    [
+        ("gpu-aware", 2, "gpu-aware"),
+        ("staged", 2, ""),
+        ("staged", 1, "staged"),
+        ("ipc", 1, ""),
+    ],
+)
+def test_the_advice_has_the_transport_of_its_trial(path, nodes, argument):
+    run = change(make_row("sgp", 1.0, path=path), "trial", nodes=nodes)[0]
+    assert choose_loop_transport(run) == argument

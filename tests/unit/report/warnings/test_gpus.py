@@ -6,6 +6,7 @@ from dsgd_bench.host.affinity import read_affinity
 from dsgd_bench.host.placement import parse_cpu_list
 from dsgd_bench.report.answer.answer_text import first_sentence
 from dsgd_bench.spec.benchmark import ALL_REDUCE_KEY, RATES_KEY
+from dsgd_bench.trace import legacy
 from tests.support.gpu.gpu_nodes import (
     BOUND_CORES,
     GPU_ADDRESSES,
@@ -110,19 +111,23 @@ def test_a_slower_network_of_mpi_handicaps_its_rows(library, ratio, warns):
     ("cause", "remedy"),
     [
         ("CuPy 14.3.0 cannot open IPC handles", "install another version of CuPy"),
-        ("additions to a peer's GPU memory are not atomic", "NVLink"),
+        ("additions to a peer's GPU memory are not atomic", ""),
+        ("the GPU driver cannot map it (cudaErrorPeerAccessUnsupported)", ""),
         ("the GPU driver cannot map a peer's memory (No. Access)", "--gpu-bind=none"),
         ("the ranks are on several hosts", None),
         ("not requested", None),
     ],
 )
 def test_the_answer_names_cost_cause_and_remedy_of_staged_windows(cause, remedy):
+    """The causes are in the form of release 0.15.0."""
     runs = gpu_runs("adpsgd", 0.3, nodes=1) + gpu_runs("sgp", 0.3, nodes=1)
     for run in runs:
         run.provenance["gpu_transport"]["why"] = f"windows: {cause}; messages: no"
+        legacy.split_transport_reason(run.provenance)
     (study,) = report_of(runs).studies
     texts = [first_sentence(x.text) for x in study.warnings if x.kind == "no-ipc"]
-    assert len(texts) == bool(remedy)
+    assert len(texts) == (remedy is not None)
     for text in texts:
-        assert f"handicaps AD-PSGD and SGP, because {cause[:30]}" in text
+        assert f"AD-PSGD and SGP, because {cause[:30]}" in text
+        assert ("handicaps" in text) == (": " in text) == bool(remedy)
         assert remedy in text
