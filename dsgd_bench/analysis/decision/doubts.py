@@ -11,6 +11,7 @@ from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis import labels
 from dsgd_bench.analysis.comparison import LABEL_PREFIXES, ConfigSummary
 from dsgd_bench.analysis.decision.result import Outcome, Result
+from dsgd_bench.analysis.decision.slow_paths import apply_slow_paths
 from dsgd_bench.analysis.decision.unequal_samples import have_unequal_samples
 from dsgd_bench.analysis.display_names import name_kind, name_label
 from dsgd_bench.analysis.legacy_runs import has_legacy
@@ -175,6 +176,7 @@ def apply_handicap(result: Result, configs: Sequence[ConfigSummary]) -> Result:
         return result
     contenders = list_contenders(configs)
     losers: dict[str, list[RunMetrics]] = {}
+    losing_rows = []
     for config in contenders:
         name, is_all_reduce = config.name, config.trial.is_all_reduce
         if result.is_over_all_reduce:
@@ -184,10 +186,11 @@ def apply_handicap(result: Result, configs: Sequence[ConfigSummary]) -> Result:
             is_loser = name != preferred.name
         if is_loser:
             losers.setdefault(name, []).extend(config.group.runs)
+            losing_rows.append(config)
 
     runs = [run for config in contenders for run in config.group.runs]
     if not (handicap := describe_handicap(runs, losers)):
-        return result
+        return apply_slow_paths(result, losing_rows)
     leader = result.put_faster_first().rival
     return replace(result, outcome=Outcome.AHEAD, leader=leader, handicap=handicap)
 

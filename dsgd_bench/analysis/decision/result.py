@@ -47,6 +47,8 @@ class Remedy(StrEnum):
     ESTIMATE = "estimate"
     RACE = "race"
     REPEATS = "repeats"
+    GPU_AWARE = "gpu-aware"
+    STAGING = "staging"
 
 
 class RowTime(NamedTuple):

@@ -18,12 +18,18 @@ from dsgd_bench.spec.samples import SampleFingerprint
 
 
 class GpuSharing(msgspec.Struct, frozen=True):
-    """The GPU of one rank: the ranks on it, CUDA MPS use, platform and affinity."""
+    """The GPU of one rank: the ranks on it, CUDA MPS use, platform and affinity.
+
+    The rates, in bit/s, are those of a copy from another GPU and from the host. They
+    are 0 unless the ranks used CUDA IPC between several GPUs.
+    """
 
     ranks: int
     mps: bool
     platform: str = "CUDA"
     affinity: Affinity = msgspec.field(default_factory=Affinity)
+    peer_rate: float = 0.0
+    bus_rate: float = 0.0
 
 
 class GpuCollectives(msgspec.Struct, frozen=True):

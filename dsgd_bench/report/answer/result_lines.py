@@ -25,6 +25,9 @@ REMEDY_WORDS = {
     Remedy.ESTIMATE: "use report --estimate",
     Remedy.RACE: "run this size alone, so that it races",
     Remedy.REPEATS: "run {} repeats",
+    Remedy.GPU_AWARE: "use a GPU-aware MPI library, or simulate one with"
+    ' gpu.transport = "gpu-aware" in the machine file',
+    Remedy.STAGING: 'run again with gpu.transport = "staged" in the machine file',
 }
 
 
