@@ -1,11 +1,14 @@
 """Buffers of a PyTorch module: running statistics, re-estimated for each evaluation."""
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from itertools import count
+from typing import Any
+from urllib.parse import quote
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch.nn.modules.instancenorm import _InstanceNorm
 
 from dsgd_bench.problems.sharing import Team
@@ -159,6 +162,32 @@ class ModuleBuffers:
         sizes = [moment.numel() for moment in moments]
         for moment, values in zip(moments, mean.split(sizes), strict=True):
             moment.copy_(values.view_as(moment))
+
+    def export(self, prefix: str) -> dict[str, NDArray[Any]]:
+        """Return the buffers' bytes along a last axis, since NumPy lacks some types."""
+        arrays = {}
+        for name, buffer in self._select_checkpointed(prefix).items():
+            flat = buffer.detach().cpu().flatten().clone().view(torch.uint8)
+            arrays[name] = flat.numpy().reshape(*buffer.shape, buffer.element_size())
+        return arrays
+
+    def restore(self, saved: Mapping[str, NDArray[Any]], prefix: str) -> None:
+        """Load the result of `export`; a buffer may have grown in the training."""
+        for name, buffer in self._select_checkpointed(prefix).items():
+            if name in saved:
+                values = torch.from_numpy(saved[name]).view(buffer.dtype)[..., 0]
+                if values.shape != buffer.shape:
+                    buffer.data = buffer.new_empty(values.shape)
+                buffer.data.copy_(values)
+
+    def _select_checkpointed(self, prefix: str) -> BufferCopies:
+        """Return no caches; a persistent buffer may change too rarely to be found."""
+        names = {*self._initial, *self._module.state_dict()} if self.are_updated else ()
+        return {
+            prefix + quote(name, safe=""): buffer  # a slash would start an HDF5 group
+            for name, buffer in self._module.named_buffers()
+            if name in names and buffer.layout == torch.strided
+        }
 
     def _save(self, names: Collection[str] | None = None) -> BufferCopies:
         return {
