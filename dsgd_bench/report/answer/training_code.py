@@ -1,6 +1,7 @@
 """The PyTorch code with which a DDP script communicates as one row of a sweep did."""
 
 from dsgd_bench.analysis.decision.loop_support import list_settings, uses_ddp
+from dsgd_bench.analysis.metrics.gpu_path import choose_loop_transport
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.config import training_call
 from dsgd_bench.config.rate_scaling import MUON, MUON_DEFAULTS
@@ -46,6 +47,7 @@ def format_code(run: RunMetrics, plain: TrialInfo | None = None) -> list[str]:
         trial.accumulation,
         ranks_per_worker=trial.ranks_per_worker,
         facts=trial.facts,
+        transport=choose_loop_transport(run),
         has_sampler=has_straggler and can_shift_work,
         max_grad_norm=trial.training.optimizer.clip if trial.training else 0.0,
     )

@@ -1,9 +1,11 @@
 """The answer names each row's path between GPUs, and staging as a cause."""
 
+import re
+
 import pytest
 
-from dsgd_bench.analysis.metrics.gpu_path import choose_loop_transport
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
+from dsgd_bench.report.answer.training_code import format_code
 from dsgd_bench.report.answer.verdict_reason import find_costliest_category
 from tests.support.runs.known_runs import change
 from tests.support.runs.report_verdicts import make_runs
@@ -78,4 +80,5 @@ def test_staging_is_a_handicap_only_if_the_node_could_have_ipc(kind, is_handicap
 )
 def test_the_advice_has_the_transport_of_its_trial(path, nodes, argument):
     run = change(make_row("sgp", 1.0, path=path), "trial", nodes=nodes)[0]
-    assert choose_loop_transport(run) == argument
+    code = "".join(format_code(change([run], "trial", factors={"problem.batch": 8})[0]))
+    assert "".join(re.findall('transport="(.*?)"', code)) == argument

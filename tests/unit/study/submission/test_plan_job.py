@@ -12,6 +12,7 @@ from dsgd_bench.batch.slurm.partitions import SlurmCluster
 from dsgd_bench.cli import dispatch
 from dsgd_bench.plugins import loader
 from dsgd_bench.study.submission import job_snapshot, plan_job, plan_submission
+from dsgd_bench.sweep import plan
 from dsgd_bench.trace import command_record, pending
 from dsgd_bench.trace.trials import PILOT_RUNS, PROBES, SEARCHES, find, read_trials
 from tests.integration.compat.released_data import unpack
@@ -115,7 +116,8 @@ def test_a_smaller_size_waits_for_the_largest_one(slurm, capsys):
     assert read_dependencies(slurm) == ["afterok:7", "afterok:101", last]
 
 
-def test_sizes_that_need_only_the_pilot_run_from_the_smallest_up(slurm):
+def test_sizes_that_need_only_the_pilot_run_from_the_smallest_up(slurm, monkeypatch):
+    monkeypatch.setattr(plan, "needs_largest_size", lambda _: False)
     kind = "--set=algorithm.kind=allreduce"
     assert slurm.submit(kind, "--set=study.ranks=2,8,4") == 0
     assert [record.ranks for record in slurm.records().values()] == [2, 4, 8]
@@ -139,6 +141,7 @@ def test_no_job_is_queued_behind_an_unstartable_one_that_it_needs(
 
 
 def test_a_new_size_runs_the_pilot_of_a_held_job(slurm, monkeypatch):
+    monkeypatch.setattr(plan, "needs_largest_size", lambda _: False)
     kind = "--set=algorithm.kind=allreduce"
     assert slurm.submit(kind, "--set=study.ranks=2") == 0
     hold_first_job(monkeypatch, "JobHeldAdmin")
