@@ -9,7 +9,7 @@ from pathlib import Path
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
-from dsgd_bench.config import shipped
+from dsgd_bench.config import machine_copies, shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
 from dsgd_bench.spec.schema import did_you_mean
@@ -155,7 +155,8 @@ def write_study(arguments: argparse.Namespace) -> int:
 
 def write_machine(arguments: argparse.Namespace) -> int:
     """Write a copy of a machine file."""
-    file = _copy_template(shipped.machine_file(arguments.source), arguments.file)
+    source = shipped.machine_file(arguments.source)
+    file = _copy_template(source, arguments.file, is_machine=True)
     _print_next_step(file, "doctor", "--machine", str(file))
     if arguments.source == DEFAULT_MACHINE:
         machine = "--machine", str(file), "--nodes", "2,4"
@@ -178,7 +179,11 @@ def _print_benchmark_step(*argv: str) -> None:
 
 
 def _copy_template(
-    source: Path, target: Path | None, companions: Iterable[Path] = ()
+    source: Path,
+    target: Path | None,
+    companions: Iterable[Path] = (),
+    *,
+    is_machine: bool = False,
 ) -> Path:
     """Copy `source` to `target` and return the path of the copy.
 
@@ -212,5 +217,8 @@ def _copy_template(
             destination.parent.mkdir(parents=True, exist_ok=True)
             if not destination.exists():
                 files.write_bytes(destination, files.read_bytes(path))
-    files.write_bytes(target, files.read_bytes(source))
+    content = files.read_bytes(source)
+    if is_machine:
+        machine_copies.protect(target, source, is_folder=False)
+    files.write_bytes(target, content)
     return target

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench.api.execution import build_request
+from dsgd_bench.config import machine_copies
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files, printing
@@ -88,12 +89,14 @@ def tune(  # noqa: PLR0913 (mirrors the command-line options)
 
 
 def describe_searches(resolution: Resolution) -> "TuningSetup":
-    """Return where and how the searches of a request run."""
+    """Return where and how a request's searches run, and protect their folder."""
     from dsgd_bench.config import networks
     from dsgd_bench.study import process_count
     from dsgd_bench.tools.tuning.study_tuning import TuningSetup
 
     request, cluster = resolution.request, resolution.site.cluster
+    folder = request.results / resolution.study.name
+    machine_copies.protect(folder, request.cluster.machine)
     is_simulated = request.command == "simulate"
     if cluster.profile is None and not networks.has_network(resolution.whole):
         if is_simulated:  # on the network of the trials
