@@ -4,7 +4,9 @@ import hashlib
 import re
 from collections.abc import Mapping
 
+from dsgd_bench.host import provenance
 from dsgd_bench.host.provenance import SECRET_NAME
+from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.spec.machine import UNSET
 
 TUNING_PREFIXES = (
@@ -70,9 +72,15 @@ def is_tuning_variable(name: str, value: object) -> bool:
 
 
 def publish_variable(name: str, value: str) -> str:
-    """Return a variable's value if it is a tuning setting, or else a hash of it.
+    """Return a variable's value if it is a tuning setting, or else `WITHHELD`."""
+    is_public = value == provenance.UNSET or is_tuning_variable(name, value)
+    return value if is_public else WITHHELD
 
-    The hash keeps the conditions of a sweep or of a comparison distinct.
+
+def publish_swept_variable(name: str, value: str) -> str:
+    """Return a swept value if it is a list of words for a library, or else its hash.
+
+    The hash keeps the conditions of a sweep distinct.
     """
     is_tuning = name.startswith(TUNING_PREFIXES) and not SECRET_NAME.search(name)
     is_public = is_tuning and _WORD_LIST.fullmatch(value)

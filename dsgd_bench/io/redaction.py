@@ -2,7 +2,8 @@
 
 The report's files, bundles and archives pass their settings through `redact_settings`,
 and have `ERROR_WITHHELD` in place of an error message, which can quote anything that a
-program knew. Absolute paths and logins are redacted unless the user keeps names.
+program knew. Unless the user keeps names, `config.own_arguments` numbers the texts that
+are passed to the user's code, and absolute paths and logins are redacted.
 
 Every function is deterministic and idempotent, so a redacted value can be compared with
 an original by redacting both.
@@ -10,8 +11,8 @@ an original by redacting both.
 
 import hashlib
 import re
-from collections.abc import Mapping
-from functools import lru_cache
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
 from typing import Any
 
 from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
@@ -140,21 +141,32 @@ def redact_setting(name: str, value: str, *, keep_names: bool = False) -> str:
     return path[1] + redact_path(path[2])
 
 
-def redact_settings(value: Any, name: str = "", *, keep_names: bool = False) -> Any:
-    """Apply `redact_setting` to a value, or to all keys and values of nested tables."""
+def redact_settings(
+    value: Any,
+    name: str = "",
+    *,
+    keep_names: bool = False,
+    number: Callable[[str, str], str] | None = None,
+) -> Any:
+    """Apply `redact_setting` to a value, or to all keys and values of nested tables.
+
+    `number` first gets the dotted name of each text, and the text, and may replace it.
+    """
+    redact = partial(redact_settings, keep_names=keep_names, number=number)
     if isinstance(value, str):
-        return redact_setting(name, value, keep_names=keep_names)
+        text = number(name, value) if number else value
+        return redact_setting(name, text, keep_names=keep_names)
     if isinstance(value, Mapping):
         table = {}
         for key, item in value.items():
             setting = f"{name}.{key}"
             if key in ("path", "first_path") and "setting" in value:  # a `PathAlias`
                 setting = str(value["setting"])
-            published = redact_settings(item, setting, keep_names=keep_names)
-            table[redact_setting("", key, keep_names=keep_names)] = published
+            published_key = redact_setting("", key, keep_names=keep_names)
+            table[published_key] = redact(item, setting)
         return table
     if isinstance(value, list | tuple):
-        items = [redact_settings(item, name, keep_names=keep_names) for item in value]
+        items = [redact(item, name) for item in value]
         return tuple(items) if isinstance(value, tuple) else items
     if isinstance(value, int) and value >= MIN_SECRET_NUMBER and is_secret_name(name):
         return WITHHELD

@@ -4,26 +4,34 @@ The terminal and Python show the user's own settings and error messages. The fil
 be handed on, so they are rendered from a copy that has neither secrets nor errors.
 """
 
+import json
 import re
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from msgspec import structs
 
-from dsgd_bench.analysis.labels import format_value
+from dsgd_bench.analysis.labels import format_short, format_value
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, TrialInfo
 from dsgd_bench.analysis.metrics.servers import ServerLoad
+from dsgd_bench.config.own_arguments import TextNumbers
 from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.redaction import ERROR_WITHHELD, redact_settings, withhold_error
 from dsgd_bench.report.collect import CollectedTrials
+from dsgd_bench.spec.source import PINNED_NAME_PATTERN
 from dsgd_bench.spec.trial import Trial
+
+_PLUGIN_SETTINGS = re.compile(rf"({PINNED_NAME_PATTERN})[,:].*?(?= on \d+ ranks?\b|$)")
 
 
 class Redactor:
     """Removes the private data from the studies of one report.
 
     Values that would look alike get numbers, so that their runs are not pooled.
+    So do the text arguments of the user's code, unless it `keeps_texts`.
 
     Attributes
     ----------
@@ -31,10 +39,11 @@ class Redactor:
         Whether any result of `copy_study` differs from its original.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, keeps_texts: bool = False) -> None:
         self.has_withheld = False
+        self._texts = None if keeps_texts else TextNumbers()
         self._originals: dict[tuple[str, str], list[Any]] = {}
-        self._replacements: dict[str, str] = {}
+        self._replacements: dict[str, dict[str, str]] = defaultdict(dict)
 
     def copy_study(self, study: CollectedTrials) -> CollectedTrials:
         """Return a study without its secrets and error messages."""
@@ -52,15 +61,15 @@ class Redactor:
             unidentified=[
                 (x, self._hide_error(text)) for x, text in study.unidentified
             ],
-            missing={name: self._relabel(x) for name, x in study.missing.items()},
+            missing={k: self._drop_settings(x) for k, x in study.missing.items()},
             loads=[self._copy_load(load) for load in study.loads],
-            verified=[replace(x, label=self._relabel(x.label)) for x in study.verified],
+            verified=[replace(x, label=self._rename(x.label)) for x in study.verified],
             omissions=tuple(
-                structs.replace(x, name=self._relabel(x.name)) for x in study.omissions
+                structs.replace(x, name=self._rename(x.name)) for x in study.omissions
             ),
             swept=tuple(x._replace(label=self._relabel(x.label)) for x in study.swept),
             variant=self._relabel(study.variant),
-            replaced=tuple(map(self._relabel, study.replaced)),
+            replaced=tuple(map(self._drop_settings, study.replaced)),
             selection=study.selection and self.copy_study(study.selection),
         )
 
@@ -69,42 +78,48 @@ class Redactor:
         return replace(run, trial=self._copy_info(run.trial), reason=reason)
 
     def _copy_load(self, load: ServerLoad) -> ServerLoad:
-        algorithm, condition = map(self._relabel, (load.algorithm, load.condition))
+        algorithm = self._rename(load.algorithm)
+        condition = self._relabel(load.condition)
         return replace(load, algorithm=algorithm, condition=condition)
 
     def _copy_info(self, info: TrialInfo) -> TrialInfo:
-        factors = self._copy_settings(info.factors)
+        copy = partial(self._copy_settings, info.factors)
+        factors, tuning = copy(info.factors), info.tuning
         if factors == info.factors:
             return info
+        if tuning:
+            chosen, default = copy(tuning.chosen), copy(tuning.default)
+            tuning = structs.replace(tuning, chosen=chosen, default=default)
         return replace(
             info,
             factors=factors,
-            settings=self._copy_settings(info.settings, "algorithm."),
-            label=self._relabel(info.label),
-            slowdown=self._relabel(info.slowdown),
+            settings=copy(info.settings, "algorithm."),
+            label=self._rename(info.label),
+            slowdown=self._relabel(info.slowdown, "slowdown"),
+            tuning=tuning,
         )
 
     def _copy_omitted(self, trial: Trial, text: str) -> tuple[Trial, str]:
         reason = withhold_error(OmissionReason.read(text))
         self.has_withheld |= reason != text
-        problem = self._copy_settings(trial.problem.settings, "problem.")
-        algorithm = self._copy_settings(trial.algorithm.settings, "algorithm.")
-        options = self._copy_settings(trial.optimizer.options, "optimizer.options.")
-        copy = structs.replace(
-            trial,
-            problem=structs.replace(trial.problem, settings=problem),
-            algorithm=structs.replace(trial.algorithm, settings=algorithm),
-            optimizer=structs.replace(trial.optimizer, options=options),
-        )
-        return copy, reason
+        table = json.loads(trial.to_json())
+        published = self._redact(trial.flat(), "", table)
+        if published == table:
+            return trial, reason
+        self.has_withheld = True
+        return Trial.from_json(json.dumps(published)), reason
+
+    def _redact(self, flat: Mapping[str, Any], name: str, value: Any) -> Any:
+        number = partial(self._texts.publish, flat) if self._texts else None
+        return redact_settings(value, name, keep_names=True, number=number)
 
     def _copy_settings(
-        self, settings: Mapping[str, Any], prefix: str = ""
+        self, flat: Mapping[str, Any], settings: Mapping[str, Any], prefix: str = ""
     ) -> dict[str, Any]:
-        return {key: self._copy_value(prefix + key, x) for key, x in settings.items()}
+        return {k: self._copy_value(flat, prefix + k, x) for k, x in settings.items()}
 
-    def _copy_value(self, name: str, value: Any) -> Any:
-        published = redact_settings(value, name, keep_names=True)
+    def _copy_value(self, flat: Mapping[str, Any], name: str, value: Any) -> Any:
+        published = self._redact(flat, name, value)
         if published is value or published == value:
             return value
         self.has_withheld = True
@@ -114,16 +129,28 @@ class Redactor:
             originals.append(value)
         if index := originals.index(value):
             published = text = f"{text} {index + 1}"
-        self._replacements[format_value(value)] = self._replacements[str(value)] = text
+        spellings = format_value(value), format_short(value), str(value)
+        for section in "", name.partition(".")[0]:
+            self._replacements[section] |= dict.fromkeys(spellings, text)
         return published
 
-    def _relabel(self, label: str) -> str:
-        """Return a label without the values that have been withheld."""
-        if not self._replacements:
+    def _relabel(self, label: str, section: str = "", start: str = r"(?<!\w)") -> str:
+        """Return a label without the withheld values of one section, or of all."""
+        if not (replacements := self._replacements[section]):
             return label
-        values = sorted(self._replacements, key=len, reverse=True)
-        pattern = rf"(?<!\w)(?:{'|'.join(map(re.escape, values))})(?!\w)"
-        return re.sub(pattern, lambda match: self._replacements[match[0]], label)
+        values = sorted(replacements, key=len, reverse=True)
+        pattern = rf"{start}(?:{'|'.join(map(re.escape, values))})(?!\w)"
+        return re.sub(pattern, lambda match: replacements[match[0]], label)
+
+    def _rename(self, label: str) -> str:
+        """Return an algorithm's label, whose kind stays even if a text equals it."""
+        return self._relabel(label, "algorithm", start="(?<= )")
+
+    def _drop_settings(self, label: str) -> str:
+        """Return a label without a plug-in's settings, which no run may have shown."""
+        published = self._rename(_PLUGIN_SETTINGS.sub(r"\1", label))
+        self.has_withheld |= published != label
+        return published
 
     def _hide_error(self, message: str) -> str:
         self.has_withheld |= bool(message)

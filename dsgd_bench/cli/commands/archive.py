@@ -33,8 +33,8 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--include-names",
         action="store_true",
-        help="store paths and the names of hosts, users, accounts, partitions and "
-        "modules",
+        help="store the text arguments of your code, paths, and the names of hosts, "
+        "users, accounts, partitions and modules",
     )
     command.add_argument(
         "--include-source",

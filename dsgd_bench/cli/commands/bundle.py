@@ -36,8 +36,8 @@ def add_parser(subparsers: Subparsers) -> None:
     command.add_argument(
         "--include-names",
         action="store_true",
-        help="include paths and the names of hosts, users, accounts, partitions and "
-        "modules",
+        help="include the text arguments of your code, paths, and the names of hosts, "
+        "users, accounts, partitions and modules",
     )
     command.add_argument(
         "--include-source",

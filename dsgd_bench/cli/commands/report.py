@@ -2,6 +2,7 @@
 
 import argparse
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -59,6 +60,11 @@ def add_parser(subparsers: Subparsers) -> None:
         help="first simulate and store the seeds that a sweep's speedups lack, at "
         "all of its sizes",
     )
+    command.add_argument(
+        "--include-names",
+        action="store_true",
+        help="write the text arguments of your code into the files, instead of numbers",
+    )
     add_output_options(command)
     add_report_options(command)
     command.set_defaults(handler=execute)
@@ -72,16 +78,17 @@ def execute(arguments: argparse.Namespace) -> int:
     from dsgd_bench.report import read_report
 
     settings = report_settings.read_changes(arguments.set)
+    read = partial(read_report, settings=settings, keeps_texts=arguments.include_names)
     with run_cache.enabled() if arguments.estimate else nullcontext():
-        study_report = read_report(*arguments.results, settings=settings)
+        study_report = read(*arguments.results)
         if arguments.estimate:
             from dsgd_bench.api.simulated_seeds import simulate_missing
 
             for study in study_report.studies:
                 simulate_missing(study.selected, is_requested=True)
-            study_report = read_report(*arguments.results, settings=settings)
+            study_report = read(*arguments.results)
         elif _simulate_for_gpu_jobs(study_report):
-            study_report = read_report(*arguments.results, settings=settings)
+            study_report = read(*arguments.results)
     study_status = study_report.status()
     output = OutputMode.choose(arguments)
     print_machine_readable(study_status, mllog=arguments.mllog, fom=output.fom)

@@ -6,6 +6,7 @@ from pathlib import Path
 from dsgd_bench.analysis.diagnosis.rings import select_hosts
 from dsgd_bench.analysis.metrics.disturbance import NAMED_SHARE, Disturbance
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.config.own_arguments import has_texts
 from dsgd_bench.io.hostlist import locate_hosts
 from dsgd_bench.io.redaction import redact_setting
 from dsgd_bench.report.tables.renderers import BEFORE_COMMAND
@@ -25,6 +26,8 @@ def check_disturbed(
                 hosts |= select_hosts(run, own.workers)
         remedy = ", add --rerun-disturbed to their command."
         lines = command_record.list_lines(folder, ids) if folder else []
+        if lines and any(has_texts(run.trial.factors) for run in runs):
+            lines = []  # they may set these texts
         if lines and all(redact_setting("", x, keep_names=True) == x for x in lines):
             remedy = BEFORE_COMMAND + "; ".join(f"{x} --rerun-disturbed" for x in lines)
         yield (

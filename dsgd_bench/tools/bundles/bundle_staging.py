@@ -31,6 +31,7 @@ from dsgd_bench.trace import (
 )
 
 DAMAGED_JSON = (
+    ConfigError,
     OSError,
     ValueError,
     LookupError,
@@ -132,7 +133,8 @@ class StagingFolder:
             published.plugins |= dict.fromkeys(trial.sources, True)
             if entry := original.find(trial):
                 setup = own_model.identify_setup(self._publish(trial).flat())
-                values = self._policy.trial(json.loads(msgspec.json.encode(entry)))
+                table = structs.asdict(entry)
+                values = self._policy.settings(table, trial.flat(), "benchmark")
                 published.models[setup] = msgspec.convert(values, type(entry))
         benchmark_record.write(target, published)
 
@@ -168,7 +170,7 @@ class StagingFolder:
         def select(attributes: Mapping[str, Any]) -> dict[str, Any]:
             return self._policy.trace_attributes(attributes) | {"dsgd_trial_id": name}
 
-        with suppress(TraceError):  # omit a trace that cannot be redacted
+        with suppress(ConfigError, TraceError):  # omit a trace that cannot be redacted
             rewriting.copy_trace(source.trace, target.trace, select)
 
     def _folder_name(self, source: TrialFolder, trial: Trial | None) -> str:

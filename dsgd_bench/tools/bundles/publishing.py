@@ -9,14 +9,17 @@ import platform
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
+from dsgd_bench.config.own_arguments import TextNumbers
+from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.host.public_variables import (
     is_tuning_variable,
-    publish_variable,
+    publish_swept_variable,
     select_tuning_variables,
 )
 from dsgd_bench.io.omission_reason import OmissionReason
@@ -107,19 +110,21 @@ class PublishingPolicy:
     Attributes
     ----------
     names : bool
-        Paths, and the names of hosts, users, accounts, partitions and modules.
+        Text arguments, paths, and the names of hosts, users, accounts, partitions and
+        modules.
     errors : bool
         Error messages of failed trials, which can quote anything a program printed.
     source : bool
         The source code of plug-ins and of the user's modules that they load.
-    hosts : HostNumbers
-        The numbers that replace the names of hosts, unless `names` is set.
+    hosts, texts : HostNumbers, TextNumbers
+        The numbers that replace host names and text arguments, unless `names` is set.
     """
 
     names: bool = False
     errors: bool = False
     source: bool = False
     hosts: HostNumbers = field(default_factory=HostNumbers, compare=False, repr=False)
+    texts: TextNumbers = field(default_factory=TextNumbers, compare=False, repr=False)
 
     def for_runs(self, runs: Iterable[RunMetrics]) -> "PublishingPolicy":
         """Return the policy with the hosts numbered in the order of their first runs.
@@ -130,13 +135,13 @@ class PublishingPolicy:
         for run in sorted(runs, key=start_time):
             hosts.rename_provenance(run.provenance)
         hosts.rename(platform.node())  # a failed launch leaves only its message
-        return replace(self, hosts=hosts)
+        return replace(self, hosts=hosts, texts=TextNumbers())
 
     def describe(self) -> list[str]:
         """Return lines describing which data are published and which are omitted."""
         optional = {
-            "names": "paths, and the names of hosts, users, accounts, partitions and "
-            "modules",
+            "names": "text arguments of your code, paths, and the names of hosts, "
+            "users, accounts, partitions and modules",
             "errors": "error messages",
             "source": "the source code of your plug-ins and their modules",
         }
@@ -149,8 +154,6 @@ class PublishingPolicy:
         for name, data in optional.items():
             if not getattr(self, name):
                 lines.append(f"left out without --include-{name}: {data}")
-            elif name == "names":
-                lines.append(f"included: {data}")
             else:
                 lines.append(f"included: {data}; check them for secrets")
         return lines
@@ -166,8 +169,8 @@ class PublishingPolicy:
         return text if self.names else self.hosts.rename_words(text)
 
     def variable(self, name: str, value: str) -> str:
-        """Return the published value of a variable that is swept or compared."""
-        return self.words(publish_variable(name, value))
+        """Return the published value of a variable that is swept."""
+        return self.words(publish_swept_variable(name, value))
 
     def error(self, message: str) -> str:
         """Return the published form of a failed trial's error message."""
@@ -181,13 +184,20 @@ class PublishingPolicy:
 
     def trial(self, trial: Mapping[str, Any]) -> dict[str, Any]:
         """Return the published form of a trial, which has only hashes of its code."""
-        settings: dict[str, Any] = dict(trial) | {"sources": {}}
-        published: dict[str, Any] = redact_settings(settings, keep_names=self.names)
+        flat = {} if self.names else read_stored_trial(trial).flat()
+        published = self.settings(dict(trial) | {"sources": {}}, flat)
         for digest, source in trial.get("sources", {}).items():
             published["sources"][digest] = self._plugin(source)
         if env := trial.get("env"):
             published["env"] = {name: self.variable(name, env[name]) for name in env}
         return published
+
+    def settings(
+        self, table: Mapping[str, Any], flat: Mapping[str, Any], name: str = ""
+    ) -> dict[str, Any]:
+        """Return the published form of a table of the trial with `flat` settings."""
+        number = None if self.names else partial(self.texts.publish, flat)
+        return dict(redact_settings(table, name, keep_names=self.names, number=number))
 
     def _plugin(self, table: Mapping[str, Any]) -> Any:
         source = source_store.hash_texts(msgspec.convert(table, PluginSource))

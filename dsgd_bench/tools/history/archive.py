@@ -26,6 +26,7 @@ from dsgd_bench.analysis.metrics.run_record import (
     start_time,
 )
 from dsgd_bench.config import identity
+from dsgd_bench.config.own_arguments import TextNumbers
 from dsgd_bench.config.stored_trial import read_stored_trial
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.io import files, user_text
@@ -148,7 +149,8 @@ def add_runs(
     ConfigError
         If source code that the policy includes is missing.
     """
-    records = list(_records(run_set, policy.for_runs(run_set.runs)))
+    policy = replace(policy.for_runs(run_set.runs), texts=TextNumbers(is_stable=True))
+    records = list(_records(run_set, policy))
     with _open_database(path, "rwc") as connection:
         connection.execute("BEGIN IMMEDIATE")  # only one process may create the table
         if _is_empty(connection):

@@ -11,6 +11,7 @@ from dsgd_bench.analysis.metrics.disturbance import Disturbance
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.analysis.standard.markers import MarkerMetrics
 from dsgd_bench.config import report_settings
+from dsgd_bench.host.public_variables import publish_variable
 from dsgd_bench.report.provenance import tuning_variables
 from dsgd_bench.spec.benchmark import RATES_KEY
 from dsgd_bench.spec.ring_probe import PROBE_KEY
@@ -83,7 +84,7 @@ def to_columns(run: RunMetrics, policy: PublishingPolicy) -> dict[str, Any]:
         "ring_probe": published.get(PROBE_KEY),
         "report_settings": given or None,
         "variables": variables
-        and {name: policy.variable(name, x) for name, x in variables.items()},
+        and {k: policy.text(publish_variable(k, x)) for k, x in variables.items()},
     }
     return {
         "nodes": run.trial.nodes,

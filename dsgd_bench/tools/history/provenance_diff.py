@@ -10,7 +10,7 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.diagnosis.rings import measure_links
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.host.provenance import UNSET
-from dsgd_bench.host.public_variables import publish_variable
+from dsgd_bench.host.public_variables import publish_swept_variable, publish_variable
 from dsgd_bench.io.redaction import WITHHELD
 from dsgd_bench.report.provenance import (
     flatten_provenance,
@@ -200,7 +200,9 @@ def _variable_differences(
     differences = {}
     for name in sorted({name for side in sides for each in side for name in each}):
         old, new = ({each.get(name, UNSET) for each in side} for side in sides)
-        published = [{publish_variable(name, x) for x in each} for each in (old, new)]
+        # Archives up to 0.15.0 have every variable in the form of a swept one.
+        publish = publish_variable if WITHHELD in old | new else publish_swept_variable
+        published = [{publish(name, x) for x in each} for each in (old, new)]
         if old and new and published[0] != published[1]:
             differences[name] = old, new
     return differences

@@ -1,6 +1,8 @@
 """What leaves a folder has no secret and no error message; every secret is a dummy."""
 
 import json
+import random
+import string
 
 import msgspec
 import pytest
@@ -10,10 +12,15 @@ from dsgd_bench.io.trial_folder import TrialFolder
 from dsgd_bench.report import read_report
 from dsgd_bench.report.report import render_text_files
 from dsgd_bench.spec.job import Job
-from dsgd_bench.spec.trial import AlgorithmSpec
+from dsgd_bench.spec.trial import (
+    AlgorithmSpec,
+    OptimizerSpec,
+    ProblemSpec,
+    ScheduleSpec,
+)
 from dsgd_bench.tools.bundles.bundle_staging import StagingFolder
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
-from dsgd_bench.tools.history import archive, run_set
+from dsgd_bench.tools.history import archive, provenance_diff, run_set
 from tests.support.runs import synthetic
 from tests.support.runs.private_results import (
     MACHINE,
@@ -23,6 +30,8 @@ from tests.support.runs.private_results import (
 )
 
 pytestmark = pytest.mark.usefixtures("any_trace_is_valid")
+
+PLUGIN = "mine@00000000"
 
 
 def find_secrets(texts):
@@ -90,3 +99,93 @@ def test_an_archive_has_no_host_name(tmp_path):
     path = tmp_path / "archive.db"
     assert archive.add_runs(path, run_set.read_runs(tmp_path / "toy")) == 1
     assert PROVENANCE["host"]["name"].encode() not in path.read_bytes()
+
+
+def plant_arguments(seed, mark):
+    """Return 20 arguments with random names, whose texts are alone or nested."""
+    generator, arguments = random.Random(seed), {}
+    for index in range(20):
+        name = "".join(generator.choices(string.ascii_lowercase + "_", k=9))
+        text = f"SECRET{mark}{string.ascii_lowercase[index]}"
+        forms = text, f"a {text}, b", (text, "x" * 50), {"inner": {"kind": text}}
+        arguments[name] = forms[index % len(forms)]
+    return arguments
+
+
+def build_own_trial(place, arguments):
+    """Return a trial that passes arguments to one kind of the user's code."""
+    text = next(iter(arguments.values()))
+    changes = {
+        "workload": ProblemSpec("torch", settings={"workload": PLUGIN, **arguments}),
+        "module": ProblemSpec("torch", settings={"module": PLUGIN, **arguments}),
+        "problem": ProblemSpec(PLUGIN, settings=arguments),
+        "algorithm": AlgorithmSpec(PLUGIN, arguments),
+        "graph": AlgorithmSpec("sgp", {"graph": f"{PLUGIN}:3:{text}"}),
+        "optimizer": OptimizerSpec("torch.optim.SGD", options=arguments),
+        "schedule": OptimizerSpec(schedule=ScheduleSpec(PLUGIN, options=arguments)),
+    }
+    section = type(changes[place]).__name__.removesuffix("Spec").lower()
+    return msgspec.structs.replace(synthetic.make_trial(), **{section: changes[place]})
+
+
+def publish_everywhere(folder, *, names=False):
+    """Return the report's texts, and the bytes of a bundle's trials and an archive."""
+    report = read_report(folder, keeps_texts=names)
+    policy, out = PublishingPolicy(names=names), folder.parent / f"public-{names}"
+    StagingFolder(out, policy).add(report.studies)
+    assert len(read_report(out, is_published=True).studies[0].configs) == 2
+    archive.add_runs(out / "archive.db", run_set.read_runs(folder), policy)
+    paths = [path for path in out.rglob("*") if path.is_file()]
+    return render_text_files(report, [], folder), [x.read_bytes() for x in paths]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "place",
+    ["workload", "module", "problem", "algorithm", "graph", "optimizer", "schedule"],
+)
+def test_no_text_argument_is_published_under_any_name(place, tmp_path):
+    for mark in "a", "b":
+        trial = build_own_trial(place, plant_arguments(place, mark) | {"width": 4096})
+        trace = synthetic.make_trace(synthetic.make_trial(), moments=10)
+        trace.trial = trial
+        synthetic.save(trace, tmp_path / "toy")
+    texts, stored = publish_everywhere(tmp_path / "toy")
+    assert find_secrets(texts.values()) | private_markers(*stored) == set()
+    (study,) = json.loads(texts["summary.json"])["studies"]
+    first, second = (point["settings"] for point in study["points"])
+    assert first != second
+    assert place == "graph" or "4096" in first.values()
+
+
+@pytest.mark.slow
+def test_texts_are_published_on_request_but_known_secrets_are_not(tmp_path):
+    for name in "NAMEa", "NAMEb":
+        trial = build_own_trial("workload", {"corpus": name, "hf_token": "SECRETa"})
+        synthetic.save(synthetic.make_trace(trial, moments=10), tmp_path / "toy")
+    texts, stored = publish_everywhere(tmp_path / "toy", names=True)
+    for contents in stored, map(str.encode, texts.values()):
+        assert private_markers(*contents) == {b"NAMEa", b"NAMEb"}
+
+
+def test_a_text_that_equals_a_label_does_not_rename_the_row(tmp_path):
+    kind = synthetic.make_trial().algorithm.kind
+    trial = build_own_trial("workload", {"method": kind})
+    synthetic.save(synthetic.make_trace(trial, moments=10), tmp_path)
+    texts = render_text_files(read_report(tmp_path), [], tmp_path)
+    (point,) = json.loads(texts["summary.json"])["studies"][0]["points"]
+    assert point["algorithm"] == kind
+    assert point["settings"]["problem.method"] == "withheld-1"
+    assert point["settings"]["problem.workload"] == PLUGIN
+
+
+def test_an_archive_publishes_the_variables_that_a_bundle_does(tmp_path, monkeypatch):
+    variables = {"MPICH_LICENSE": "SECRETa", "FI_SITE": "SECRETb", "UCX_TLS": "rc,sm"}
+    monkeypatch.setitem(PROVENANCE, "environment", variables)
+    save(tmp_path / "toy")
+    path, original = tmp_path / "archive.db", run_set.read_runs(tmp_path / "toy")
+    archive.add_runs(path, original)
+    assert private_markers(path.read_bytes()) == set()
+    (stored,) = archive.read_archive(path).runs
+    assert stored.provenance["environment"]["UCX_TLS"] == "rc,sm"
+    assert provenance_diff.find_differences([stored], original.runs) == {}

@@ -5,6 +5,7 @@ import json
 from dsgd_bench.host.links import HostLinks
 from dsgd_bench.tools.bundles.host_numbers import HostNumbers
 from dsgd_bench.tools.bundles.publishing import PublishingPolicy
+from tests.support.runs import synthetic
 
 HOSTS = ["zeta07.example.org", "zeta07.example.org", "zeta08", "zeta08 (2)"]
 PROVENANCE = {
@@ -33,8 +34,9 @@ def test_all_spellings_of_a_host_get_one_number():
 
 def test_no_part_of_a_trace_or_machine_file_names_a_host():
     policy = PublishingPolicy(errors=True)
+    trial = json.loads(synthetic.make_trial().to_json())
     attributes = {
-        "dsgd_trial": json.dumps({"env": {"NCCL_COMM_ID": "zeta07:1234"}}),
+        "dsgd_trial": json.dumps(trial | {"env": {"NCCL_COMM_ID": "zeta07:1234"}}),
         "dsgd_provenance": json.dumps(PROVENANCE),
         "dsgd_interruptions": json.dumps([{"seconds": 1.0, "host": "zeta09"}]),
         "dsgd_status": "crashed",
