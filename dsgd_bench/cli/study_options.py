@@ -323,7 +323,8 @@ def add_study_and_sizes(command: argparse.ArgumentParser, description: str) -> N
     command.add_argument(
         "study",
         type=Path,
-        help=f"{description}; or the {TRACE} of a trial, to repeat that trial",
+        help=f"{description}; or a study's results folder or a trial's {TRACE}, to "
+        "repeat its trials",
     )
     command.add_argument(
         "--set",

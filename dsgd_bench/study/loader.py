@@ -1,16 +1,21 @@
-"""Loading of a study from a file, from nested dictionaries or from a trial's trace."""
+"""Loading of a study from a file, from nested dictionaries or from stored results."""
 
 from collections.abc import Mapping, Sequence
 from os import PathLike
 from pathlib import Path
 from typing import Any
 
+from msgspec import structs
+
 from dsgd_bench import config
+from dsgd_bench.config import shipped
+from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.trial_folder import TRACE
+from dsgd_bench.io import user_text
+from dsgd_bench.io.trial_folder import JOB, TRACE
 from dsgd_bench.spec.request import AnyStudy
 from dsgd_bench.spec.trial import Study
-from dsgd_bench.trace import trials
+from dsgd_bench.trace import command_record, trials
 
 
 def read_study(
@@ -80,11 +85,48 @@ def read_study(
     if changes:
         first = next(iter(changes))
         raise ConfigError(
-            f"{study.path} is the trace of a trial that has already run, so the "
+            f"{study.path} has trials that have already run, so the "
             f"override {first} cannot be applied: apply it to the study file, or "
             "remove it"
         )
     return study
+
+
+def is_results_folder(path: Path) -> bool:
+    """Return whether a path is a study's results folder, and not a shipped name."""
+    is_own = str(path) not in shipped.studies() and user_text.exists(path)
+    return is_own and any(path.glob(f"*/{JOB}"))
+
+
+def read_results_folder(folder: Path, *, is_simulated: bool) -> Study:
+    """Return a study that repeats the trials of a folder's answer.
+
+    They keep the forms, rates and roles that the sweep has chosen. `is_simulated`
+    decides between the two answers of a folder that also has measured trials.
+
+    Raises
+    ------
+    ConfigError, TraceError
+        If no trial can be repeated, or see `trials.study_to_rerun`.
+    """
+    from dsgd_bench.analysis.selection.folder import list_withdrawn  # not for ranks
+
+    withdrawn, cells = list_withdrawn(folder), {}
+    for command in command_record.read(folder):  # a trace lacks the role in a race
+        cells |= {trial_id(trial): trial.cell for trial in command.list_trials()}
+    repeated = []
+    for place in trials.find(folder):
+        trial = trials.read_trial(place) if place.path.parent == folder else None
+        if trial is None or trial_id(trial) in withdrawn:
+            continue
+        if place.omitted.exists() and not trial.benchmark:  # which decides that anew
+            continue
+        trial = structs.replace(trial, cell=cells.get(trial_id(trial), trial.cell))
+        repeated.append(trials.prepare_rerun(trial, place.job))
+    if not repeated:
+        raise ConfigError(f"{folder} has no trial to repeat: give a study file")
+    wanted = [trial for trial in repeated if bool(trial.network) == is_simulated]
+    return Study(folder.resolve().name, folder, tuple(wanted or repeated))
 
 
 def _study_from_trace(source: AnyStudy) -> Study | None:

@@ -108,7 +108,7 @@ def resolve(request: Request, job: JobFacts = NO_JOB) -> Resolution:
 
     # The options become overrides. They include the network, on which forms depend.
     request = options.select_sweep_size(request)
-    source, tables, site = _choose_sweep(request, *_open_study(request.study), site)
+    source, tables, site = _choose_sweep(request, *_open_study(request), site)
     overrides = options.list_overrides(request, tables)
     if tables and command in ("simulate", "tune"):
         cluster, overrides = cluster_keys.settle_network(
@@ -224,8 +224,12 @@ def _read_snapshot(request: Request) -> Study | None:
     return config.select_ranks(study, request.ranks) if request.ranks else study
 
 
-def _open_study(source: AnyStudy) -> tuple[AnyStudy, Table]:
-    """Return a source that is not read again, and its tables; a trace has none."""
+def _open_study(request: Request) -> tuple[AnyStudy, Table]:
+    """Return a source that is not read again, and its tables; results have none."""
+    source = request.study
+    if isinstance(source, str | PathLike) and loader.is_results_folder(Path(source)):
+        is_simulated = request.command == "simulate"
+        source = loader.read_results_folder(Path(source), is_simulated=is_simulated)
     if isinstance(source, Study):
         return source, source.tables
     if isinstance(source, Mapping):

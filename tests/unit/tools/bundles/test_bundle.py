@@ -85,7 +85,7 @@ def test_another_file_is_not_overwritten(results, tmp_path, is_tar):
 
 def test_readme_describes_the_contents_and_how_to_rerun(bundle_path):
     about = contents(bundle_path)["papers/README.md"].decode()
-    assert "for trace in results/second/papers/*/trace.h5" in about
+    assert " results/second/papers --results again" in about
     assert "host.cpu: a CPU" in about
     assert "| adpsgd |" in about
 
