@@ -151,12 +151,12 @@ def test_the_plain_script_uses_all_gpus_of_its_job(slurm, emulated_gpus):
     # This Slurm has no resource for GPUs, so the variable stands for the request.
     script = slurm.write("gpus.sbatch", text.replace("#SBATCH --gpus-per-node=4\n", ""))
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    variables = emulated_gpus | {"PATH": path, "SLURM_GPUS_PER_NODE": "4"}
-    request = "--parsable", "--nodes=3", "--cpus-per-task=2"  # a node has 8 CPUs
-    options = "--gradient-time=5ms", "--algorithms=sgp", "--slowdowns=2x"
+    variables = emulated_gpus | {"PATH": path, "SLURM_JOB_GPUS": "0,1,2"}
+    request = "--parsable", "--nodes=3", "--ntasks-per-node=3", "--cpus-per-task=2"
+    options = "--gradient-time=5ms", "--set=algorithm.kind=allreduce", "--slowdowns=2x"
     arguments = script, "sweep", *options, *as_options(REDUCED)
     job = slurm("sbatch", *request, *arguments, **variables).stdout.strip()
     assert slurm.wait(job)["JobState"] == "COMPLETED", slurm.output(job)
     traces = [open_trace(x) for x in slurm.folder.glob("results/sweep/**/trace.h5")]
-    assert {(x.trial.mpi_ranks, x.trial.nodes) for x in traces} == {(12, 3)}
+    assert {(x.trial.mpi_ranks, x.trial.nodes) for x in traces} == {(9, 3)}
     assert {trace.trial.compute.device for trace in traces} == {"cuda"}
