@@ -68,7 +68,7 @@ def test_an_equal_offer_keeps_the_content_and_the_time(tmp_path, monkeypatch):
 def test_a_queued_job_trains_the_offer_and_the_modules_that_were_submitted(
     tmp_path, monkeypatch, request
 ):
-    slurm = install_fake_slurm(tmp_path, monkeypatch)
+    install_fake_slurm(tmp_path, monkeypatch)
     monkeypatch.setattr(job_snapshot, "MAX_COPIED_BYTES", 10)
     request.addfinalizer(lambda: input_files.redirect({}))
     request.addfinalizer(lambda: inputs.keep_arguments({}))
@@ -76,7 +76,7 @@ def test_a_queued_job_trains_the_offer_and_the_modules_that_were_submitted(
     offer(IMPORTING.format(weight=1))
     options = "--workload=job.py:make", "--machine=machine.toml", "--set=study.ranks=2"
     assert main(["submit", "sweep", *options, "--algorithms=sgp"]) == 0
-    (folder,) = slurm.records()
+    (folder,) = (path.parent for path in Path.cwd().rglob(plan_job.REQUEST_FILE))
 
     def find_queued_loss():
         with plan_job.restore(folder) as job:
