@@ -9,9 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd_bench import problems
 from dsgd_bench.cli import main
-from dsgd_bench.config import inputs
 from dsgd_bench.io import input_files
 from dsgd_bench.study.submission import job_snapshot, plan_job
 from tests.support.processes.fake_slurm import install_fake_slurm
@@ -46,6 +44,17 @@ model = transformers.GPT2LMHeadModel(config)
 Workload.of(transformers.Trainer(model, options, train_dataset=rows)).offer()
 """
 
+QUEUED_LOSS = """
+import pathlib, sys, numpy
+from dsgd_bench import problems
+from dsgd_bench.study.submission import plan_job
+
+with plan_job.restore(pathlib.Path(sys.argv[1])) as job:
+    trial = job.study.trials[0]
+    problem = problems.make(trial.problem, trial.seed)
+    print(problem.gradient(problem.initial(), numpy.arange(2), problem.initial()))
+"""
+
 
 def offer(text, hash_seed=0):
     Path("train.py").write_text(text)
@@ -66,12 +75,10 @@ def test_an_equal_offer_keeps_the_content_and_the_time(tmp_path, monkeypatch):
 
 
 def test_a_queued_job_trains_the_offer_and_the_modules_that_were_submitted(
-    tmp_path, monkeypatch, request
+    tmp_path, monkeypatch
 ):
     install_fake_slurm(tmp_path, monkeypatch)
     monkeypatch.setattr(job_snapshot, "MAX_COPIED_BYTES", 10)
-    request.addfinalizer(lambda: input_files.redirect({}))
-    request.addfinalizer(lambda: inputs.keep_arguments({}))
     Path("factor.py").write_text("VALUE = 3\n")
     offer(IMPORTING.format(weight=1))
     options = "--workload=job.py:make", "--machine=machine.toml", "--set=study.ranks=2"
@@ -79,11 +86,8 @@ def test_a_queued_job_trains_the_offer_and_the_modules_that_were_submitted(
     (folder,) = (path.parent for path in Path.cwd().rglob(plan_job.REQUEST_FILE))
 
     def find_queued_loss():
-        with plan_job.restore(folder) as job:
-            trial = job.study.trials[0]
-            problem = problems.make(trial.problem, trial.seed)
-            x = problem.initial()
-            return problem.gradient(x, np.arange(2), np.zeros_like(x))
+        command = sys.executable, "-c", QUEUED_LOSS, folder
+        return float(subprocess.check_output(command))
 
     Path("factor.py").write_text("VALUE = 50\n")
     assert find_queued_loss() == 3 * 2**2

@@ -80,7 +80,7 @@ trainer = lightning.Trainer(accelerator="cpu", max_epochs=6, accumulate_grad_bat
 Workload.of(trainer).offer()
 trainer.fit(model, loader)
 if trainer.is_global_zero:
-    torch.save({{f"task.{{k}}": x for k, x in model.state_dict().items()}}, "final.pt")
+    torch.save(model.state_dict(), "final.pt")
 """
 
 SCRIPTS = {"transformers": TRANSFORMERS, "lightning": LIGHTNING}
@@ -196,7 +196,7 @@ def test_a_lightning_module_gives_its_step_and_optimizer(changes):
     assert run_offer(write_script("lightning", changes)) == 0
     job = Workload.load("job.pt")
     x = torch.ones(2, 8)
-    expected = (job.model.task.net(x) - x).square().mean()
+    expected = (job.model.net(x) - x).square().mean()
     assert (job.model.train()([x])["loss"], job.optimizer.lr) == (expected, 0.05)
 
 

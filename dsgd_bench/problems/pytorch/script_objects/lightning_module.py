@@ -58,17 +58,17 @@ def adapt(workload: Workload, code: UserCode) -> Workload:
         _dsgd_takes_batch = True
 
         def forward(self, batch: Any) -> Any:
-            task: Any = self.task
-            task._device = next(task.parameters()).device  # only its own to() sets it
-            return task.training_step(batch, *index)
+            module._device = next(self.parameters()).device  # only its to() sets it
+            return module.training_step(batch, *index)
 
         def train(self, mode: bool = True) -> Any:
-            for layer in self.modules():  # Lightning keeps the modes that it finds
+            for layer in self, *module.modules():  # Lightning keeps their modes
                 layer.training = mode and layer not in evaluated
             return self
 
     evaluated = [layer for layer in module.modules() if not layer.training]
     model = TrainingStep()
-    model.task = module
+    for name in "_modules", "_parameters", "_buffers", "_non_persistent_buffers_set":
+        vars(model)[name] = vars(module)[name]  # a child's tensors would get a prefix
     vars(module).update(dict.fromkeys(("log", "log_dict"), lambda *_, **__: None))
     return replace(workload, model=model, optimizer=found or optimizer)
