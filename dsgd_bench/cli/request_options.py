@@ -17,7 +17,7 @@ from dsgd_bench.cli.output_options import add_output_options
 from dsgd_bench.host import environment
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec import argument_types
-from dsgd_bench.spec.network import DEFAULT_PRESET
+from dsgd_bench.spec.network import DEFAULT_GPU_PRESET, DEFAULT_PRESET
 from dsgd_bench.spec.request import (
     ClusterOptions,
     Command,
@@ -43,7 +43,7 @@ OPTIONS = {
         "simulate tune efficiency",
         "simulated network: a preset name, or a machine profile written by probe "
         "(default: the machine file's; or else, for a search, profile.json if it "
-        f"exists; or else {DEFAULT_PRESET})",
+        f"exists; or else {DEFAULT_PRESET}, or {DEFAULT_GPU_PRESET} with GPUs)",
         metavar="P",
     ),
     "--gpus-per-node": _row(

@@ -44,10 +44,12 @@ def describe_verdict(forecast: Forecast) -> str:
             f"is expected to take {format_duration(seconds.value)}, but may take "
             f"{format_duration(seconds.high)}."
         )
-        if fastest not in forecast.advisable:
-            sentences.append(
-                "Only a formula gives its tokens, so it would need a lead of a fifth."
-            )
+    ahead = [x for x in forecast.runnable if forecast.gain(x) > forecast.gain(best)]
+    if rivals := [x.kind for x in ahead if x not in forecast.advisable]:
+        sentences.append(
+            f"Only a formula predicts the lead of {rivals[0]}, so it would have to be "
+            "a fifth, even with cautious assumptions."
+        )
     return " ".join(sentences)
 
 
