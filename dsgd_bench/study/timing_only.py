@@ -16,7 +16,7 @@ from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.sweep.forms import group_by
 from dsgd_bench.sweep.probes import build_probe
 
-UNTIMED_STEPS = 6
+UNTIMED_STEPS = 5
 """The steps in which balancing adapts and queues fill. Twice as many are then timed."""
 
 
@@ -46,8 +46,10 @@ def apply(study: Study, options: PlanOptions) -> Study:
 
     timed: dict[str, Trial] = {}
     identify = Experiment().identify_condition
-    trials = [_build_trial(trial) for trial in study.trials if _is_timed(trial)]
-    for condition in group_by(trials, lambda x: (identify(x), x.seed)):
+    trials = [x for x in study.trials if not ALGORITHMS[x.algorithm.kind].control]
+    for condition in group_by(
+        map(_build_trial, trials), lambda x: (identify(x), x.seed)
+    ):
         forms = []
         for row in group_by(condition, lambda x: x.cell.row or repr(x.algorithm)):
             least = min(trial.compute.accumulation for trial in row)
@@ -56,12 +58,6 @@ def apply(study: Study, options: PlanOptions) -> Study:
     if not timed:
         raise ConfigError("--timing-only needs an algorithm that communicates: add one")
     return structs.replace(study, trials=tuple(timed.values()))
-
-
-def _is_timed(trial: Trial) -> bool:
-    """Leave out the control, and the float32 forms where gradients are slowed."""
-    is_repetition = trial.cell.is_wide and trial.slowdown.kind != "none"
-    return not (is_repetition or ALGORITHMS[trial.algorithm.kind].control)
 
 
 def _build_trial(trial: Trial) -> Trial:

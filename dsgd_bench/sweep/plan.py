@@ -11,6 +11,7 @@ from dsgd_bench.sweep.experiment import Experiment
 from dsgd_bench.sweep.forms import Form, group_by
 from dsgd_bench.sweep.race import move_rate
 from dsgd_bench.sweep.stages import Batch, Omitted, Purpose, Run, Stage, together
+from dsgd_bench.sweep.timing import time_forms
 
 Levels = dict[tuple[int, str, bool], int]
 """The `race.Arm.level` of each leader, by problem, condition and side."""
@@ -18,6 +19,9 @@ Levels = dict[tuple[int, str, bool], int]
 
 def sweep(experiment: Experiment) -> Stage[list[Trial]]:
     """Yield the batches of an experiment, and return the trials of its answer."""
+    if experiment.fixed and experiment.fixed[0].is_timing_only:
+        wanted = _build_answer(experiment.fixed, [], experiment).trials
+        return (yield from time_forms(wanted))
     calibrations = yield from pilot.calibrate(experiment)
     trials, omitted, levels = list(experiment.fixed), list[Omitted](), Levels()
     # One size at a time, so that its ranks are launched once.

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 THROUGHPUT_BLOCKS = 8
 """Number of parts of a run whose step times give the error of its throughput."""
 
+TIMED_BLOCKS = 5
+"""Number of parts, of about two steps each, by which ``--timing-only`` is compared."""
+
 SKIPPED_STEPS = 1
 """Initial steps that are skipped, in addition to warm-up, because they may not wait."""
 
@@ -92,12 +95,12 @@ def steady_throughput(trace: "Trace") -> float:
 
 def measure_block_paces(trace: "Trace") -> tuple[float, ...]:
     """Return the seconds per sample in equal parts of every worker's steady steps."""
-    throughputs = np.zeros(THROUGHPUT_BLOCKS)
+    throughputs = np.zeros(TIMED_BLOCKS)
     for worker, steps in _steady_steps(trace).items():
         starts = trace["start"][worker, steps]
         times = np.append(starts, starts[-1] + trace["duration"][worker, steps][-1])
         samples = np.append(0, np.nancumsum(trace["samples"][worker, steps]))
-        edges = np.linspace(0, len(starts), THROUGHPUT_BLOCKS + 1)
+        edges = np.linspace(0, len(starts), TIMED_BLOCKS + 1)
         done, seconds = (np.interp(edges, range(len(x)), x) for x in (samples, times))
         throughputs += np.diff(done) / np.diff(seconds)
     return tuple((1 / throughputs).tolist())
