@@ -12,7 +12,7 @@ from dsgd_bench.cli.console import format_duration
 from dsgd_bench.cli.job_costs import format_hours
 from dsgd_bench.io.phrases import format_roughly, pluralize
 from dsgd_bench.problems.base import extras_of
-from dsgd_bench.report.tables.numbers import format_range, format_rounded
+from dsgd_bench.report.tables.numbers import format_rounded, format_span
 from dsgd_bench.spec.machine import Machine
 from dsgd_bench.spec.trial import BudgetSpec, Study, Trial
 from dsgd_bench.study import problem_cache
@@ -125,11 +125,9 @@ def _compare_with_training(
     counts = []
     for runs in sweeps:
         seconds = sum(x.trial.mpi_ranks * x.duration.total for x in runs)
-        counts.append(format_rounded(seconds / training, 2))
-    return [
-        f"the sweep costs about {format_range(counts)} of your trainings of "
-        f"{job.steps:,} steps"
-    ]
+        counts.append(seconds / training)
+    text = format_span(counts, lambda count: format_rounded(count, 2))
+    return [f"the sweep costs about {text} of your trainings of {job.steps:,} steps"]
 
 
 def _add_seconds(runs: Sequence[TimedRun]) -> float:

@@ -76,12 +76,6 @@ def format_percent(fraction: float | None) -> str:
     return str(round(100.0 * fraction))
 
 
-def format_range(amounts: Sequence[str]) -> str:
-    """Return the range of formatted numbers, "50 to 56", or the only one."""
-    ordered = sorted(amounts, key=lambda amount: float(amount.lstrip("<") or 0))
-    return " to ".join(dict.fromkeys((ordered[0], ordered[-1])))
-
-
 def format_span(values: Sequence[float], style: Callable[[float], str] = str) -> str:
     """Return "50 to 56", or one number if both ends look alike in this `style`."""
     return " to ".join(dict.fromkeys((style(min(values)), style(max(values)))))
