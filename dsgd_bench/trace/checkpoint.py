@@ -31,7 +31,7 @@ from dsgd_bench.io.trial_folder import TrialFolder, list_shards, shard_path
 from dsgd_bench.trace import legacy, progress, run_lengths, safe_read, safe_write
 from dsgd_bench.trace.progress import LoggedRows, RowLog
 
-SCHEMA = 8
+SCHEMA = 9
 """Version of the format, which includes the files of the progress folder.
 
 Version 1 does not record its rank and trial, and snapshots of versions 1 and 2 have no
@@ -39,13 +39,17 @@ priorities. Version 4 adds ``logged_rows``, ``evaluations``, ``trained`` and the
 ``loading``. Release 0.4.0 wrote these as version 3, so they are read in any version.
 Version 5 gives the names of the optimizer's arrays a prefix. In version 6, the
 snapshots and the evaluated model may be running averages, whose state is in the arrays.
-Version 7 adds ``runs/``, and version 8 ``all_reduces``.
+Version 7 adds ``runs/``, version 8 ``all_reduces``, and version 9 a module's buffers.
 """
 
 READABLE_SCHEMAS = range(1, SCHEMA + 1)
 
 ARRAY_GROUPS = ("arrays", "copies", "evaluations")
 """The fields of a `Checkpoint` that hold named arrays."""
+
+BUFFER_PREFIX = "module buffer "
+"""Prefix of the arrays of a PyTorch module's buffers. The index of their rank within
+the worker follows, and then their name."""
 
 RESTART_ADVICE = "remove {} to restart the trial from step 0"
 

@@ -21,11 +21,16 @@ from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.columns import COLUMN_NAMES
 from dsgd_bench.spec.memory import SnapshotBudget
 from dsgd_bench.spec.trial import BudgetSpec
-from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
+from dsgd_bench.trace.checkpoint import BUFFER_PREFIX, Arrays, Checkpoint
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.progress import RowLog
 from dsgd_bench.trial.budget import gradient_limit
-from dsgd_bench.trial.resuming import OPTIMIZER_REMEDY, PAUSE_REMEDY, StartingPoint
+from dsgd_bench.trial.resuming import (
+    OPTIMIZER_REMEDY,
+    PAUSE_REMEDY,
+    StartingPoint,
+    sync_buffers,
+)
 from dsgd_bench.trial.runtime import AnyShardWriter, Runtime
 from dsgd_bench.trial.scoring.evaluation import TimedModel, uses_grid_steps
 from dsgd_bench.trial.scoring.snapshot_budget import count_possible_snapshots
@@ -123,6 +128,9 @@ class SegmentPlan:
         self.is_saved = self._has_run = False
         self._unsaved_end: SegmentEnd | None = None
         self._row_log: RowLog | None = None
+        if saved := start.checkpoint:
+            names = [name for name in saved.arrays if name.startswith(BUFFER_PREFIX)]
+            self._sync_buffers({name: saved.arrays.pop(name) for name in names})
         self.start_offset = fabric.clock_offset()
 
     def training(self) -> AbstractContextManager[None]:
@@ -218,6 +226,12 @@ class SegmentPlan:
             self.runtime.free_unused_models(self.fabric)
         self.fabric.reclaim()
 
+    def _sync_buffers(self, saved: Arrays) -> Arrays:
+        """Call `sync_buffers` on each rank of this worker."""
+        if group := self.runtime.group_gradient:
+            return group.share_buffers(self.runtime.problem, saved)
+        return sync_buffers(self.runtime.problem, saved)
+
     def _restore_state(self) -> CheckpointState:
         if (saved := self._checkpoint) is None:
             return CheckpointState()
@@ -275,7 +289,7 @@ class SegmentPlan:
         """
         fabric, folder, log = self.fabric, self.runtime.folder, self._row_log
         checkpoint = cast(trace.ShardWriter, self.shard).checkpoint(
-            state,
+            state | self._sync_buffers({}),
             self.snapshots.pack() if self.snapshots else {},
             elapsed=end.elapsed,
             origin=end.origin,

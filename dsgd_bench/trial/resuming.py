@@ -11,8 +11,9 @@ from dsgd_bench.exchanges.checkpoint_state import INCOMPLETE
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader
+from dsgd_bench.problems.base import Problem, extras_of
 from dsgd_bench.spec.trial import OptimizerSpec, Trial
-from dsgd_bench.trace.checkpoint import Arrays, Checkpoint
+from dsgd_bench.trace.checkpoint import BUFFER_PREFIX, Arrays, Checkpoint
 from dsgd_bench.trial.optimizer import STATE_PREFIX
 
 ADAM_ARRAYS = "mean gradient", "mean square", "updates"
@@ -83,6 +84,13 @@ def find_starting_point(
             f"step 0: {remedy}"
         )
     return StartingPoint(resumes, None, saved.step, culprit, remedy)
+
+
+def sync_buffers(problem: Problem, saved: Arrays, member: int = 0) -> Arrays:
+    """Restore any `saved` buffers of a rank's module, and return its current ones."""
+    prefix = f"{BUFFER_PREFIX}{member} "
+    extras_of(problem).restore_buffers(saved, prefix)
+    return extras_of(problem).export_buffers(prefix)
 
 
 def check_pausable(trial: Trial) -> None:

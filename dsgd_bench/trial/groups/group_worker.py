@@ -30,6 +30,7 @@ from dsgd_bench.problems import Batches, Evaluation, Problem, sharing
 from dsgd_bench.problems.base import BatchSequence, ReadyCallback, step_setter
 from dsgd_bench.spec.seeding import seed_global_generators
 from dsgd_bench.spec.trial import Trial
+from dsgd_bench.trace.checkpoint import Arrays
 from dsgd_bench.trial.accumulation import Accumulator, needs_accumulator
 from dsgd_bench.trial.ballast import add_ballast, strip_ballast, trained_problem
 from dsgd_bench.trial.groups.group_buckets import (
@@ -40,6 +41,7 @@ from dsgd_bench.trial.groups.group_buckets import (
 )
 from dsgd_bench.trial.loading import BatchLoader, worker_batches
 from dsgd_bench.trial.rank_meter import RankMeter
+from dsgd_bench.trial.resuming import sync_buffers
 from dsgd_bench.trial.scoring.evaluation_team import RankTeam
 from dsgd_bench.trial.warm_up import warming_up
 
@@ -58,6 +60,7 @@ class Command(IntEnum):
     EVALUATE = 6
     END_WARM_UP = 7
     EVALUATE_IN_GROUP = 8
+    SHARE_BUFFERS = 9
 
 
 UNTIMED_COMMANDS = (
@@ -65,6 +68,7 @@ UNTIMED_COMMANDS = (
     Command.STOP_METER,
     Command.EVALUATE,
     Command.EVALUATE_IN_GROUP,
+    Command.SHARE_BUFFERS,
 )
 
 IN_PLACE = 16
@@ -180,6 +184,16 @@ class GroupGradient:
             trained, model, measure.sample, team, measure.validation_sample
         )
 
+    def share_buffers(self, problem: Problem, saved: Arrays) -> Arrays:
+        """Call `sync_buffers` on the group's ranks, with the leader's `saved`."""
+        group = self.group
+        if group.index == 0:
+            group.exchange(Command.SHARE_BUFFERS)
+        own = sync_buffers(problem, group.fabric.gather(saved)[0], group.index)
+        return {
+            name: x for part in group.fabric.gather(own) for name, x in part.items()
+        }
+
     def end_warm_up(self) -> None:
         """On the leader, have the members undo the effects of the gradients so far."""
         self.group.exchange(Command.END_WARM_UP)
@@ -230,6 +244,8 @@ class GroupGradient:
             self.meter.start()
         elif command == Command.STOP_METER:
             self.meter.stop()
+        elif command == Command.SHARE_BUFFERS:
+            self.share_buffers(trained_problem(problem), {})
         elif command == Command.EVALUATE_IN_GROUP:
             with np.errstate(all="ignore"):
                 self.evaluate_in_group(trial, problem, self.group.vectors.model)

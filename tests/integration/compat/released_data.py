@@ -78,7 +78,12 @@ LONG_TRIAL_FORMATS = {
 }
 """Fixture -> the format of its checkpoints, which have a progress folder."""
 
-BALLAST_FORMATS = {"ballast-0.10.0": 6, "checkpoint-7": 7, "checkpoint-8": 8}
+BALLAST_FORMATS = {
+    "ballast-0.10.0": 6,
+    "checkpoint-7": 7,
+    "checkpoint-8": 8,
+    "checkpoint-9": 9,
+}
 """Fixture -> the format of its checkpoints, whose trials have ballast."""
 
 OTHER_FORMATS = {
