@@ -32,7 +32,8 @@ class WorkloadRecord(Struct, frozen=True):
     files : dict of str to str
         The hash of each file that was read, by `name_file` and, since format 2, without
         its credentials; empty if it was also written.
-        A name such as ``images/*.png`` stands for many files.
+        A name such as ``images/*/*.png`` stands for many files, and before format 3 for
+        a sample of one folder's.
     built : tuple of str
         Those of `files` that the user's function has read, other than Python modules.
     packages : dict of str to str

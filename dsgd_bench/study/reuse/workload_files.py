@@ -20,8 +20,11 @@ from dsgd_bench.trace.workload_record import find_project, name_file
 MAX_SINGLE_FILES = 200
 """More files of one type are recorded by folder, as are those of single samples."""
 
-MAX_FOLDERS, MAX_FOLDER_FILES = 16, 1000
-"""Such folders that are recorded, and the files of each whose content is read."""
+MIN_SIBLING_FOLDERS = 3
+"""So many subfolders with samples stand for all; two may be a training and test set."""
+
+FORMAT_2_FOLDER_FILES = 1000
+"""The files of a folder whose content a record in format 2 covers."""
 
 SYSTEM_FOLDERS = (
     "/proc/", "/sys/", "/dev/", "/etc/", "/run/", "/lib/", "/lib64/", "/usr/bin/",
@@ -73,9 +76,26 @@ def hash_opened(
             hashes[name] = hash_file(project / name)
             if path in built and not is_code:
                 single.append(name)
-    for pattern in _thin(sorted(folders), MAX_FOLDERS):
+    listed = {path for each in observed for path in each.listed}
+    for pattern in sorted(_cover_siblings(folders, listed, project)):
         hashes[name_file(pattern, project)] = hash_file(pattern)
     return hashes, tuple(single)
+
+
+def _cover_siblings(patterns: set[Path], listed: set[Path], project: Path) -> set[Path]:
+    """Return ``data/*/*.png`` for ``data/cat/*.png``, since few samples are read."""
+    children = {folder for pattern in patterns for folder in pattern.parents}
+    counts = Counter(folder.parent for folder in children)
+    covering = set()
+    for pattern in patterns:
+        widest = pattern
+        for depth, root in enumerate(pattern.parents):
+            if project.is_relative_to(root):  # its other folders may hold outputs
+                break
+            if counts[root] >= MIN_SIBLING_FOLDERS or root in listed:
+                widest = root.joinpath(*["*"] * depth, pattern.name)
+        covering.add(widest)
+    return covering
 
 
 def _select_own(paths: set[Path], trial: Trial, project: Path) -> Iterator[Path]:
@@ -104,15 +124,26 @@ def _select_uncovered(paths: Iterable[Path], trial: Trial) -> Iterator[Path]:
 
 
 def hash_file(path: Path) -> str:
-    """Return the hash of a file, or of the files that ``*.SUFFIX`` stands for."""
+    """Return the hash of a file, or of the files that a pattern stands for."""
     with suppress(OSError):
         if not path.name.startswith("*"):
             return _hash_settings(path) or input_files.content_hash(path) or "missing"
-        members = sorted(x for x in path.parent.iterdir() if x.suffix == path.suffix)
-        parts = [member.name for member in members]
-        parts += map(input_files.content_hash, _thin(members, MAX_FOLDER_FILES))
-        return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()
+        root = next(folder for folder in path.parents if folder.name != "*")
+        found = root.glob(str(path.relative_to(root).with_name("*")))
+        members = sorted(x for x in found if x.suffix == path.suffix and x.is_file())
+        parts = [str(member.relative_to(root)) for member in members]
+        statuses = [member.stat() for member in members]
+        is_large = sum(x.st_size for x in statuses) > input_files.MAX_HASHED_BYTES
+        if is_large or len(members) > input_files.MAX_DIRECTORY_FILES:
+            parts += [f"{x.st_size} {x.st_mtime_ns}" for x in statuses]
+        else:
+            parts += map(input_files.content_hash, members)
+        return _hash_parts(parts)
     return "missing"
+
+
+def _hash_parts(parts: Iterable[str]) -> str:
+    return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()
 
 
 def _hash_settings(path: Path) -> str:
@@ -130,15 +161,17 @@ def _hash_settings(path: Path) -> str:
 
 
 def has_hash(path: Path, sha256: str) -> bool:
-    """Return whether a file has a hash, which in format 1 includes its credentials."""
+    """Return whether a file has a hash, in the current format or an earlier one."""
     with suppress(OSError):
-        return sha256 == hash_file(path) or sha256 == input_files.content_hash(path)
+        if sha256 == hash_file(path):
+            return True
+        if not path.name.startswith("*"):  # format 1 includes the credentials
+            return sha256 == input_files.content_hash(path)
+        members = sorted(x for x in path.parent.iterdir() if x.suffix == path.suffix)
+        read = members[:: math.ceil(len(members) / FORMAT_2_FOLDER_FILES) or 1]
+        names = [member.name for member in members]
+        return sha256 == _hash_parts([*names, *map(input_files.content_hash, read)])
     return False
-
-
-def _thin(paths: Sequence[Path], limit: int) -> Sequence[Path]:
-    """Return at most `limit` evenly spaced paths."""
-    return paths[:: math.ceil(len(paths) / limit) or 1]
 
 
 def sign_held(
