@@ -30,7 +30,7 @@ class LiveJob:
         from dsgd_bench.pytorch.offer import model_state
 
         self.model = model = workload.model
-        model_state.keep_frozen(model_state.find_frozen_norms(model))
+        model_state.keep_frozen(model_state.find_frozen_layers(model))
         model.train()
         self.trained = [p for p in model.parameters() if p.requires_grad]
         self.device, dtype = self.trained[0].device, self.trained[0].dtype.to_real()

@@ -40,7 +40,7 @@ def read(model: torch.nn.Module) -> dict[str, Any]:
     return {
         "compiled": compiled,
         "hooks": hooks,
-        "frozen": find_frozen_norms(model),
+        "frozen": find_frozen_layers(model),
         "channels_last": list(filter(_is_channels_last, model.modules())),
         "traits": script._asdict(),
     }
@@ -59,17 +59,18 @@ def restore(model: torch.nn.Module, content: dict[str, Any]) -> None:
         layer.compile(**options)
 
 
-def find_frozen_norms(model: torch.nn.Module) -> list[torch.nn.Module]:
-    """Return the layers with running statistics that the script has frozen.
+def find_frozen_layers(model: torch.nn.Module) -> list[torch.nn.Module]:
+    """Return the layers, such as BatchNorm, that the script keeps in evaluation mode.
 
-    A whole model or backbone in evaluation mode awaits the loop's ``model.train()``.
+    A whole model or backbone in that mode awaits the loop's ``model.train()``.
     """
     frozen = []
     for parent in model.modules() if model.training else ():
         for layer in parent.children():
-            if layer.training or not getattr(layer, "track_running_stats", False):
-                continue
-            if parent.training or not any(p.requires_grad for p in layer.parameters()):
+            is_norm = getattr(layer, "track_running_stats", False)
+            is_single = parent.training and (is_norm or not list(layer.children()))
+            is_fixed = is_norm and not any(p.requires_grad for p in layer.parameters())
+            if not layer.training and (is_single or is_fixed):
                 frozen.append(layer)
     return frozen
 

@@ -6,8 +6,10 @@ python offered_jobs.py DEVICE [NAME...] prints the names of those that it does n
 import io
 import sys
 from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
 
-from tests.support.processes.offers import forked_trials, offer_script
+from tests.support.processes.forked_trials import forked_trials
+from tests.support.workloads.offers import run_offer
 
 SCRIPT = """
 import random
@@ -111,8 +113,10 @@ JOBS = {
 
 def describe_offer(changes, device):
     """Return all that the offer of a job prints."""
+    script = Path("train.py").absolute()
+    script.write_text(SCRIPT.format(changes=changes, device=device))
     with redirect_stdout(io.StringIO()) as text, redirect_stderr(text):
-        offer_script(SCRIPT.format(changes=changes, device=device))
+        run_offer(script)
     return text.getvalue()
 
 

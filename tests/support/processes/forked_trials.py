@@ -1,34 +1,17 @@
-"""Offers in the test's own process, whose trials are forks of one warm process.
+"""The new processes of an offer's proofs, as forks of one warm process.
 
 As a program, this module is that process: it has imported PyTorch, but run no script.
 """
 
 import json
 import os
-import runpy
 import subprocess
 import sys
 from contextlib import contextmanager
-from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 from tests.support.paths import ROOT
-
-
-def offer_script(text, name="job"):
-    """Run a script in this process; return its exit status, or None for no exit."""
-    script = Path("train.py").absolute()
-    script.write_text(text)
-    with (
-        mock.patch.dict(os.environ, DSGD_BENCH_OFFER=name),
-        mock.patch("dsgd_bench.pytorch.offer.saving.end_process", sys.exit),
-    ):
-        try:
-            runpy.run_path(str(script), run_name="__main__")
-        except SystemExit as ended:
-            return ended.code
-    return None
 
 
 @contextmanager
