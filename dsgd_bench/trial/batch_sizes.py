@@ -16,7 +16,7 @@ FURTHER_SIZES_BYTES = 2**26
 
 
 class Autotuned(Protocol):
-    """A problem that supports ``compute.precision = "mixed"``."""
+    """A problem whose convolutions run in cuDNN."""
 
     def autotune_for(self, batch_sizes: Collection[int]) -> None:
         """Let cuDNN time its kernels in the first gradient of each of these sizes."""
@@ -77,5 +77,8 @@ def list_further_batch_sizes(trial: Trial, rank: int, problem: Problem) -> list[
 
 
 def enable_autotuning(problem: Problem, trial: Trial, rank: int) -> None:
-    """Let a problem in mixed precision autotune for the expected batch sizes."""
-    cast(Autotuned, problem).autotune_for(expected_batch_sizes(trial, rank, problem))
+    """Autotune for the expected batch sizes, in mixed precision or as a script did."""
+    is_mixed = trial.compute.precision == "mixed"
+    if is_mixed or extras_of(problem).workload_settings.autotunes:
+        sizes = expected_batch_sizes(trial, rank, problem)
+        cast(Autotuned, problem).autotune_for(sizes)

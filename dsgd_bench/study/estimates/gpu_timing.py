@@ -118,8 +118,7 @@ def measure(trial: Trial, started: float) -> GpuTiming:
 
     def set_up() -> tuple[problems.Problem, Callable[[], object]]:
         problem = problems.make_for(trial, device)
-        if trial.compute.precision == "mixed":
-            batch_sizes.enable_autotuning(problem, trial, 0)
+        batch_sizes.enable_autotuning(problem, trial, 0)
         x, indices = problem.initial(), np.arange(trial.rank_batch) % problem.samples
         out = np.zeros_like(x)
         for _ in range(WARM_UP_CALLS):

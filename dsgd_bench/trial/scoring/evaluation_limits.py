@@ -9,6 +9,7 @@ import math
 from msgspec import Struct
 
 from dsgd_bench.problems.base import Problem, Validated, extras_of
+from dsgd_bench.problems.sampling import count_batches
 from dsgd_bench.spec.trial import MeasureSpec, Trial
 
 EVALUATION_FRACTION = 0.2
@@ -76,14 +77,16 @@ def evaluated_held_out(problem: Problem, sample: int) -> int:
     """Return the number of held-out samples in an evaluation with this sample size."""
     held = problem.held or 0
     if sample and isinstance(problem, Validated) and problem.samples_validation:
-        return min(held, sample)
+        rows = extras_of(problem).workload_settings.rows[1]
+        return min(held, count_batches(sample, rows))
     return held
 
 
 def count_evaluated(problem: Problem, sample: int) -> int:
     """Return the training and held-out samples in an evaluation of this size."""
     trained = extras_of(problem).evaluated_samples or problem.samples
-    return min(trained, sample or trained) + evaluated_held_out(problem, sample)
+    size = count_batches(sample, extras_of(problem).workload_settings.rows[0])
+    return min(trained, size or trained) + evaluated_held_out(problem, sample)
 
 
 def searches_without_validation(trial: Trial) -> bool:

@@ -30,8 +30,8 @@ more["loss"] = lambda x, y: F.cross_entropy(x.to(name), y, weights)
 def check_other_devices(changes, *, is_redirected):
     assert "It repeats" in (output := describe_offer(changes, "cuda:0")), output
     losses, name = [], loader.pin(f"{Path('job.py').absolute()}:make")
-    for device in get_device("cuda", 1), get_device("cpu"), get_device("cuda", 0):
-        dtype = np.dtype("float32")
+    for place in ("cuda", 1), ("cpu", 0), ("cuda", 0):
+        device, dtype = get_device(*place), np.dtype("float32")
         problem = TorchProblem(
             name, None, seed=0, dtype=dtype, device=device, usage=Usage(8)
         )
