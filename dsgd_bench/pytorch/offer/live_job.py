@@ -27,10 +27,7 @@ class LiveJob:
     """
 
     def __init__(self, workload: Workload, code: UserCode) -> None:
-        from dsgd_bench.pytorch.offer import model_state
-
         self.model = model = workload.model
-        model_state.keep_frozen(model_state.find_frozen_layers(model))
         model.train()
         self.trained = [p for p in model.parameters() if p.requires_grad]
         self.device, dtype = self.trained[0].device, self.trained[0].dtype.to_real()

@@ -1,6 +1,5 @@
 """The state of a script's model that a pickle loses, or that a trial would reset."""
 
-from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -40,7 +39,6 @@ def read(model: torch.nn.Module) -> dict[str, Any]:
     return {
         "compiled": compiled,
         "hooks": hooks,
-        "frozen": find_frozen_layers(model),
         "channels_last": list(filter(_is_channels_last, model.modules())),
         "traits": script._asdict(),
     }
@@ -50,7 +48,6 @@ def restore(model: torch.nn.Module, content: dict[str, Any]) -> None:
     """Complete a loaded model; a file of format 1 has only ``compiled``."""
     for parameter, method, hook in content.get("hooks", ()):
         getattr(parameter, method)(hook)
-    keep_frozen(content.get("frozen", ()))
     # A trial's weights are contiguous views, so the input must select the layout.
     for layer in content.get("channels_last", ()):
         layer.register_forward_pre_hook(_convert_to_channels_last)
@@ -59,26 +56,20 @@ def restore(model: torch.nn.Module, content: dict[str, Any]) -> None:
         layer.compile(**options)
 
 
-def find_frozen_layers(model: torch.nn.Module) -> list[torch.nn.Module]:
-    """Return the layers, such as BatchNorm, that the script keeps in evaluation mode.
+def freeze_layers(model: Any) -> None:
+    """Keep the script's layers, such as BatchNorm, in evaluation mode if they are.
 
     A whole model or backbone in that mode awaits the loop's ``model.train()``.
     """
-    frozen = []
-    for parent in model.modules() if model.training else ():
+    is_training = isinstance(model, torch.nn.Module) and model.training
+    for parent in model.modules() if is_training else ():
         for layer in parent.children():
             is_norm = getattr(layer, "track_running_stats", False)
             is_single = parent.training and (is_norm or not list(layer.children()))
             is_fixed = is_norm and not any(p.requires_grad for p in layer.parameters())
             if not layer.training and (is_single or is_fixed):
-                frozen.append(layer)
-    return frozen
-
-
-def keep_frozen(layers: Iterable[torch.nn.Module]) -> None:
-    """Put layers in evaluation mode, which a call of ``train`` then does not change."""
-    for layer in layers:
-        vars(layer.eval())["train"] = lambda mode=True: None  # noqa: ARG005
+                # This accepts any arguments, and its pickle names none of our files.
+                vars(layer)["train"] = "".format
 
 
 def _is_channels_last(layer: torch.nn.Module) -> bool:
