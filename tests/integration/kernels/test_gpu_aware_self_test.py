@@ -122,10 +122,10 @@ def test_the_setting_does_not_override_a_failed_test(tmp_path):
 
 
 def test_the_window_of_the_test_grows_with_the_model(tmp_path):
-    size = "compute.parameters = 20_000"
-    transport = run_study(tmp_path, "small aperture", ["adpsgd"], compute=size)[
-        "adpsgd"
-    ]
+    keys = "parameters = 20_000", "mode = 'emulated'", "seconds = 0.001"
+    size = "\n".join(f"compute.{key}" for key in keys)
+    found = run_study(tmp_path, "small aperture", ["adpsgd"], compute=size)
+    transport = found["adpsgd"]
     assert (transport["windows"], transport["messages"]) == ("staged", "gpu-aware")
 
 
