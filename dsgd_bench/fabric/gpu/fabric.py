@@ -20,7 +20,7 @@ visible to others: before an MPI call, and before and after a helper's task.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, cast
@@ -101,7 +101,7 @@ def create_gpu_fabric(  # noqa: PLR0913
     needs_atomics: bool = True,
     has_step_collectives: bool = False,
     verdict: Verdict | None = None,
-    tests_windows: bool = False,
+    test_windows: Callable[["MpiFabric", Gpu, int], str] | None = None,
 ) -> "GpuFabric":
     """Return a fabric for vectors on this rank's `gpu`; collective.
 
@@ -109,7 +109,7 @@ def create_gpu_fabric(  # noqa: PLR0913
     prepared for a model of `model_bytes`. Unless `needs_atomics` is true, no vector
     window may be accumulated into. `has_step_collectives` says whether NCCL would run
     during the steps. Ranks that dsgd-bench has launched have a `verdict`, which no
-    request overrides. In others, `tests_windows` extends a request for GPU-aware MPI to
+    request overrides. In others, `test_windows` extends a request for GPU-aware MPI to
     the windows between hosts. The other arguments are keys of `GpuSpec`.
 
     Raises
@@ -132,8 +132,8 @@ def create_gpu_fabric(  # noqa: PLR0913
             windows = "the algorithm may need atomic operations on vectors"
         if requested == "gpu-aware":  # its messages have passed their test above
             messages = ""
-            if tests_windows and not needs_atomics:
-                windows = _test_gpu_aware_windows(mpi, gpu, model_bytes)
+            if test_windows and not needs_atomics:
+                windows = test_windows(mpi, gpu, model_bytes)
         transport = GpuTransport(
             "staged" if windows else "gpu-aware",
             "staged" if messages else "gpu-aware",
@@ -190,18 +190,6 @@ def _reject_transport(requested: str, cause: str, remedy: str = "") -> NoReturn:
         "to select a transport that works (in the machine file, or as the argument "
         "transport of DistributedOptimizer)"
     )
-
-
-def _test_gpu_aware_windows(fabric: "MpiFabric", gpu: Gpu, model_bytes: int) -> str:
-    """Return why windows must be staged between hosts; empty if not. Collective."""
-    from dsgd_bench.fabric.gpu.gpu_aware_self_test import GpuAwareSelfTest
-
-    by_host = sorted(range(fabric.size), key=fabric.nodes().__getitem__)
-    with (
-        closing(fabric.partition(0).renumber(by_host)) as private,
-        crash_notice.announced_test(fabric.rank),
-    ):
-        return GpuAwareSelfTest(private, gpu, model_bytes).test_windows()
 
 
 def _test_gpu_aware_mpi(fabric: "MpiFabric", gpu: Gpu) -> str:

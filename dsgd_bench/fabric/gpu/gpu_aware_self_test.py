@@ -1,7 +1,7 @@
 """The self-test of GPU-aware MPI between nodes: its data, and its rate against staging.
 
-An MPI library that cannot access GPU memory crashes or hangs in it, so it must have its
-own launch. Each rank sends to a rank on the next host.
+An MPI library that cannot access GPU memory crashes or hangs in it, so a study gives it
+its own launch. Each rank sends to a rank on the next host.
 """
 
 import time
@@ -15,6 +15,7 @@ from dsgd_bench import arrays
 from dsgd_bench.arrays import Array
 from dsgd_bench.arrays.cuda import Gpu
 from dsgd_bench.fabric.base import VectorWindow, WordWindow
+from dsgd_bench.fabric.gpu import crash_notice
 from dsgd_bench.fabric.gpu.fabric import GpuFabric, GpuTransport
 from dsgd_bench.fabric.gpu.ipc_self_test import IpcSelfTest
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
@@ -31,6 +32,16 @@ IDLE_SECONDS = 0.5
 """Time for which the target of a timed transfer calls no MPI, as during a gradient."""
 
 WRONG_DATA = "GPU-aware MPI delivered wrong data"
+
+
+def check_windows(fabric: MpiFabric, gpu: Gpu, model_bytes: int) -> str:
+    """Test the windows on ranks that the user has started, which a crash then ends."""
+    by_host = sorted(range(fabric.size), key=fabric.nodes().__getitem__)
+    with (
+        closing(fabric.partition(0).renumber(by_host)) as private,
+        crash_notice.announced_test(fabric.rank),
+    ):
+        return GpuAwareSelfTest(private, gpu, model_bytes).test_windows()
 
 
 class GpuAwareSelfTest:

@@ -265,6 +265,11 @@ class DistributedRun:
         self._mpi.inherit_cores(ranks)
         self._progress = _preflight(self._mpi, settings.progress)
         all_reduce_choice.restore_choice(self._mpi, all_reduces)  # saves the timing
+        test_windows = None
+        if settings.transport == "gpu-aware" and settings.algorithm.uses_windows:
+            from dsgd_bench.fabric.gpu import gpu_aware_self_test
+
+            test_windows = gpu_aware_self_test.check_windows
         fabric = devices.with_transport(
             self._mpi,
             device,
@@ -272,7 +277,7 @@ class DistributedRun:
             self._x.nbytes,
             settings.gpu,
             needs_atomics=settings.algorithm.needs_atomics,
-            tests_windows=settings.algorithm.uses_windows,
+            test_windows=test_windows,
         )
         self._fabric, self._ledger = fabric, fabric.ledger
         if device.kind != "cpu" and ranks.rank == 0:

@@ -37,13 +37,14 @@ LOOP = """
 from mpi4py import MPI
 from dsgd_bench import arrays
 from dsgd_bench.fabric.gpu.fabric import create_gpu_fabric
+from dsgd_bench.fabric.gpu.gpu_aware_self_test import check_windows
 from dsgd_bench.fabric.mpi.fabric import MpiFabric
 from tests.support.gpu import gpu_aware_mpi
 
 gpu_aware_mpi.shorten_self_test()
 mpi = MpiFabric(MPI.COMM_WORLD)
 gpu = arrays.get_device("cuda", mpi.rank // 2)
-options = {"needs_atomics": False, "tests_windows": True}
+options = {"needs_atomics": False, "test_windows": check_windows}
 print(create_gpu_fabric(mpi, gpu, "gpu-aware", **options).transport.windows)
 """
 
