@@ -31,7 +31,8 @@ PyTorch or a framework changes, and add no more.
   major version other than Transformers 5 or Lightning 2 gets a warning.
 - A trial's ``trial/rank_meter.py`` reads TorchDynamo's counter of compiled graphs.
 - ``offer/`` reads the options of ``torch.compile`` from a compiled function's closure,
-  and from a module's ``_compiled_call_impl``.
+  and from a module's ``_compiled_call_impl``. It also reads the hooks of tensors and of
+  DDP, and hides the process group during its proof.
 """
 
 from importlib import import_module

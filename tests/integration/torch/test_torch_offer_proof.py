@@ -2,8 +2,10 @@
 
 import errno
 import os
+import re
 import subprocess
 import sys
+import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -125,6 +127,17 @@ def test_the_remedy_for_a_loader_records_its_batches():
     changes = "own = Negating(data, 32); more['train'] = lambda: iter(own)"
     _, problem = build_trial(f"data.x.fill_(1){OWN_ITERATOR}{changes}")
     assert problem.task.train.batch(np.arange(1)).args[0].eq(-1).all()
+
+
+def test_the_manuals_wrapper_adds_up_several_losses():
+    page = (ROOT / "docs/how-to/own-problem.md").read_text()
+    wrapper = textwrap.dedent(re.search(r"(?s)    class Total.*?\n\n(?=\S)", page)[0])
+    assert "It repeats" in offer(
+        f"{wrapper}class Detector(nn.Sequential):\n"
+        "    def forward(self, x, y):\n"
+        "        return dict(a=F.cross_entropy(self[0](x), y), b=x.mean())\n"
+        "model = Total(Detector(model)); del more['loss']"
+    )
 
 
 def test_the_state_that_a_pickle_loses_is_kept(monkeypatch):
