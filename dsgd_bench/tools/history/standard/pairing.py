@@ -7,7 +7,6 @@ smaller job of the second side, such as a rerun without that node.
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
 
 from dsgd_bench.analysis.diagnosis.detection import group_by_size
 from dsgd_bench.analysis.labels import ENV_PREFIX
@@ -15,7 +14,6 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.own_arguments import TextNumbers
 from dsgd_bench.config.standard import own_model
 from dsgd_bench.errors import ConfigError
-from dsgd_bench.io.redaction import redact_settings
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.tools.standard.diagnosis import diagnose_benchmark
 
@@ -108,16 +106,13 @@ def describe_definition(run: RunMetrics) -> str:
     if "benchmark.version" not in settings:
         return ""
     # A results folder must match an archive, which has only the numbers of its texts.
-    number = partial(TextNumbers(is_stable=True).publish, settings)
-    changes = redact_settings(
-        own_model.resolve_sweeps(settings), "benchmark.modified", number=number
-    )
+    texts, changes = TextNumbers(is_stable=True), own_model.resolve_sweeps(settings)
     return ", ".join(
         [
             f"version {settings['benchmark.version']}",
             f"size {settings['benchmark.size']}",
             f"{settings['benchmark.gradients']} gradients",
-            *changes,
+            *(texts.publish(settings, "benchmark.modified", x) for x in changes),
         ]
     )
 
