@@ -40,7 +40,7 @@ def defer_to_fit(model: Any, offer: Callable[[], None]) -> bool:
     """Let the ``fit`` of a workload's Lightning trainer call `offer`, if it is due."""
     trainer: Any = model.trainer if isinstance(model, TrainerJob) else None
     package = lightning_module.find_package(trainer, "Trainer")
-    if not package or trainer.state.fn == "fit":
+    if not package or trainer.state.fn == "fit" or _spawns_ranks(trainer):
         return False
     callback = importlib.import_module(package).callbacks.LambdaCallback
     trainer.callbacks.insert(0, callback(on_train_epoch_start=lambda *_: offer()))
@@ -57,13 +57,19 @@ def read_job(offered: Workload, code: UserCode) -> Workload:
     transformers = sys.modules.get("transformers")
     if transformers and isinstance(trainer, transformers.Trainer):
         return replace(_read_transformers(trainer, changes, code), **changes)
-    is_lightning = lightning_module.find_package(trainer, "Trainer")
-    if is_lightning and trainer.train_dataloader is not None:
-        return replace(_read_lightning(trainer, code), **changes)
+    if lightning_module.find_package(trainer, "Trainer"):
+        _reject({"spawned or forked ranks": _spawns_ranks(trainer)}, code)
+        if trainer.train_dataloader is not None:
+            return replace(_read_lightning(trainer, code), **changes)
     raise code.error(
         f"is that of a {type(trainer).__name__}, which has no training to read",
         "call Workload.of(trainer) just before trainer.train() or trainer.fit()",
     )
+
+
+def _spawns_ranks(trainer: Any) -> bool:
+    """Return whether a parent process would wait forever for the result of ``fit``."""
+    return getattr(trainer.strategy, "_start_method", "popen") != "popen"
 
 
 def _reject(features: dict[str, object], code: UserCode) -> None:
@@ -81,8 +87,6 @@ def _read_lightning(trainer: Any, code: UserCode) -> Workload:
     module, strategy = trainer.lightning_module, type(trainer.strategy).__name__
     features = {
         f"a {strategy}": strategy not in ("SingleDeviceStrategy", "DDPStrategy"),
-        # The parent process would wait forever for the result of fit().
-        "spawned ranks": getattr(trainer.strategy, "_start_method", "popen") != "popen",
         f"the precision {trainer.precision}": trainer.precision[0] not in "b13",
         "clipping by value": trainer.gradient_clip_algorithm == "value",
         "several loaders": isinstance(trainer.train_dataloader, dict | list | tuple),
@@ -148,7 +152,9 @@ def _read_transformers(
 
     loader = trainer.callback_handler.train_dataloader
     batch, workers = given.per_device_train_batch_size, given.dataloader_num_workers
-    if isinstance(loader.get_sampler(), data.RandomSampler | data.SequentialSampler):
+    is_own = not trainer.get_train_dataloader.__module__.startswith("transformers.")
+    sampler = None if is_own else loader.get_sampler()
+    if isinstance(sampler, data.RandomSampler | data.SequentialSampler):
         options = {"collate_fn": loader.collate_fn, "num_workers": workers}
         loader = data.DataLoader(loader.dataset, batch, **options)
     return Workload(

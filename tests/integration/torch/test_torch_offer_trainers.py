@@ -160,6 +160,7 @@ CALLBACK = "options['callbacks'] = lightning.pytorch.callbacks."
         ("lightning", "Task.on_after_backward = lambda _: 0", "Task.on_after_backward"),
         ("lightning", "options['gradient_clip_algorithm'] = 'value'", "by value"),
         ("lightning", "options['precision'] = 64", "the precision 64-true"),
+        ("lightning", "options['strategy'] = 'ddp_spawn'", "spawned or forked"),
         ("lightning", "loader = [loader, loader]", "several loaders"),
         ("lightning", CALLBACK + "StochasticWeightAveraging(0.1)", "a StochasticW"),
         ("lightning", ANNEALED, "The loss differs"),

@@ -52,7 +52,8 @@ def adapt(workload: Workload, code: UserCode) -> Workload:
         with code.running(lambda: "calling configure_optimizers", remedy):
             optimizer = module.configure_optimizers()
     found = [x for x in tree_leaves(optimizer) if isinstance(x, torch.optim.Optimizer)]
-    index = (0,) if len(inspect.signature(module.training_step).parameters) > 1 else ()
+    signature = inspect.signature(module.training_step)
+    index = (0,) if len(signature.parameters) > 1 or "*" in str(signature) else ()
 
     class TrainingStep(torch.nn.Module):  # an offer stores a local class by value
         _dsgd_takes_batch = True
