@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import dsgd_bench as db
+from dsgd_bench import problems
 from dsgd_bench.pytorch import Workload
 from dsgd_bench.spec.seeding import generator_states
 from tests.support.processes.user_scripts import run_torchrun
@@ -199,6 +200,15 @@ def test_a_lightning_module_gives_its_step_and_optimizer(changes):
     x = torch.ones(2, 8)
     expected = (job.model.net(x) - x).square().mean()
     assert (job.model.train()([x])["loss"], job.optimizer.lr) == (expected, 0.05)
+
+
+def test_a_workload_function_may_return_a_lightning_module():
+    source = write_script("lightning").read_text().partition("trainer =")[0]
+    Path("task.py").write_text(f"{source}def make(): return Workload(Task(), loader)")
+    trial = db.read_study("sweep", {"problem.workload": "task.py:make"}).trials[0]
+    layers = problems.make(trial.problem, trial.seed).module.net
+    assert trial.optimizer.kind == "workload"
+    assert [layer.training for layer in layers] == [True, False, True]
 
 
 def test_a_normal_run_does_not_touch_the_trainer(monkeypatch):
