@@ -27,6 +27,8 @@ VOLATILE_KEYS = (
     "metric_name",  # likewise
     "mixed_precision",  # follows from compute.precision and the GPU model
     "workload_caveats",  # has its own warning
+    "samples_vary",  # likewise
+    "widened_weights",  # likewise
     "sample_fingerprint",  # likewise
     "unhashed_modules",  # likewise
     "snapshot_budget",  # has its own warning

@@ -138,6 +138,15 @@ def split_transport_reason(provenance: dict[str, Any]) -> None:
         transport.update(windows_why=windows, ipc_failure=kind)
 
 
+def add_workload_facts(provenance: dict[str, Any]) -> None:
+    """Add the facts on a workload that schemas up to 19 have only in its warnings."""
+    if text := str(provenance.get("workload_caveats", "")):
+        widened = "trainable" if "convert its trainable" in text else ""
+        widened = "all" if "call model.float()" in text else widened
+        provenance.setdefault("widened_weights", widened)
+        provenance.setdefault("samples_vary", "differ between two readings" in text)
+
+
 def with_all_columns(rows: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the ledger rows of any readable version with the current columns.
 

@@ -102,6 +102,7 @@ class Trace:
         self.fabric = str(attributes["dsgd_fabric"])
         self.provenance = _decode_json(attributes["dsgd_provenance"], dict[str, Any])
         legacy.split_transport_reason(self.provenance)
+        legacy.add_workload_facts(self.provenance)
         self.progress = _decode_json(attributes["dsgd_progress"], dict[str, Any])
         self.counts = _decode_json(attributes["dsgd_counts"], dict[str, int])
         self.interruptions = _decode_json(

@@ -134,7 +134,8 @@ def _find_faulty_runs(
     for config in configs:
         if any(run.trial.id in invalid for run in config.group.runs):
             names.setdefault(DoubtKind.INVALID, []).append(config.name)
-    if have_unequal_samples(run for config in configs for run in config.group.runs):
+    runs = [run for config in configs for run in config.group.runs]
+    if have_unequal_samples(runs) or any(run.origin.samples_vary for run in runs):
         names[DoubtKind.UNEQUAL_SAMPLES] = []
     return names
 

@@ -82,6 +82,8 @@ class RunEnvironment(msgspec.Struct, frozen=True):
         Number of snapshots that each rank could keep; None if it is not recorded.
     workload_caveats : list of str
         Warnings about the losses, the metric or the data of a PyTorch workload.
+    samples_vary, widened_weights : bool, str
+        See `problems.base.ProblemExtras`.
     sample_fingerprint : SampleFingerprint or None
         The samples of a user's problem; None in traces before format 17.
     unhashed_modules : list of str
@@ -103,6 +105,8 @@ class RunEnvironment(msgspec.Struct, frozen=True):
     workload_caveats: list[str] = []
     sample_fingerprint: SampleFingerprint | None = None
     unhashed_modules: list[str] = []
+    samples_vary: bool = False
+    widened_weights: str = ""
 
     @property
     def gpu_libraries(self) -> list[GpuCollectives]:

@@ -72,13 +72,12 @@ def _describe_buckets(run: RunMetrics, plain: TrialInfo | None) -> list[str]:
 
 def _describe_widening(run: RunMetrics) -> list[str]:
     """Return the change for 16-bit weights that a trial has trained in float32."""
-    caveats = " ".join(run.origin.workload_caveats)
-    if "model.float()" in caveats:
+    if run.origin.widened_weights == "all":
         return format_comment(
             "Call model.float() as soon as you have created the model, because the"
             " trials converted its 16-bit weights."
         )
-    return list(WIDEN_TRAINABLE) if "convert its trainable" in caveats else []
+    return list(WIDEN_TRAINABLE) if run.origin.widened_weights else []
 
 
 def _describe_arithmetic(trial: TrialInfo) -> list[str]:

@@ -63,8 +63,8 @@ PROVENANCE_KEYS = frozenset({
     "snapshot_budget", "gpu_collectives.library", "gpu_collectives.version",
     "gpu_collectives.network", "gpu_group_collectives.library", "link_rates",
     "all_reduce_seconds", "markers_excluded", "reads_whole_models", "mixed_precision",
-    "ring_probe", "emulation_rule", "measurement_revision",
-    "all_reduce", "all_reduce_timings", "group_transport",
+    "ring_probe", "emulation_rule", "measurement_revision", "samples_vary",
+    "all_reduce", "all_reduce_timings", "group_transport", "widened_weights",
 })  # fmt: skip
 """Published provenance keys; `environment` is filtered separately."""
 

@@ -159,6 +159,7 @@ def test_frozen_weights_keep_their_type_if_they_can(change, precision, types):
     assert found[: len(types)] == [getattr(torch, name) for name in types]
     assert "model.float()" not in " ".join(problem.caveats)
     assert ("trainable parameters" in " ".join(problem.caveats)) == ("[3]" in change)
+    assert problem.widened_weights == ("trainable" if "[3]" in change else "")
 
 
 @pytest.mark.parametrize("study", ["sweep", "standard"])

@@ -316,6 +316,8 @@ def test_no_augmentation_repeats_and_a_private_generator_is_reported(source, tmp
         distinct.append(len(set(draws)))
     assert distinct[1] - distinct[0] == 2 * 20
     assert sum("global generators" in text for text in results.warnings) == 1
+    doubts = [doubt for verdict in results.verdicts for doubt in verdict.doubts]
+    assert "trials of one seed trained on different samples" in doubts
 
 
 @pytest.mark.slow

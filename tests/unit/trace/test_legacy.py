@@ -25,3 +25,17 @@ def test_fills_missing_variables_and_lists_exchange_pairs():
 def test_rejects_trace_without_step_times():
     with pytest.raises(ValueError, match="lacks the variable start"):
         legacy.add_missing_variables({}, 5, 2, "adpsgd")
+
+
+@pytest.mark.parametrize(
+    ("warning", "facts"),
+    [
+        ("The workload's samples differ between two readings with", (True, "")),
+        ("For DistributedOptimizer, call model.float().", (False, "all")),
+        ("Optimizer, convert its trainable parameters.", (False, "trainable")),
+    ],
+)
+def test_facts_of_a_workload_are_recovered_from_its_warnings(warning, facts):
+    provenance = {"workload_caveats": [warning]}
+    legacy.add_workload_facts(provenance)
+    assert (provenance["samples_vary"], provenance["widened_weights"]) == facts

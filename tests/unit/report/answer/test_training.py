@@ -201,17 +201,17 @@ def test_the_factor_on_the_rate_is_the_close_one_nearest_to_1(own, plain, expect
 
 
 @pytest.mark.parametrize(
-    ("kind", "remedy", "expected"),
+    ("kind", "widened", "expected"),
     [
-        ("allreduce", "call model.float()", None),
-        ("sgp", "call model.float()", "model.float()"),
-        ("sgp", "convert its trainable parameters", "if parameter.requires_grad:"),
+        ("allreduce", "all", None),
+        ("sgp", "all", "model.float()"),
+        ("sgp", "trainable", "if parameter.requires_grad:"),
     ],
 )
-def test_16_bit_weights_change_only_for_a_rival(kind, remedy, expected):
+def test_16_bit_weights_change_only_for_a_rival(kind, widened, expected):
     row = make_row({"kind": kind, "communication_dtype": "bfloat16"}, 1.0, {})
     (run,) = with_cell(row, job=JobSpec(messages="16-bit"))
-    origin = structs.replace(run.origin, workload_caveats=[remedy])
+    origin = structs.replace(run.origin, widened_weights=widened)
     code = "\n".join(training_code.format_code(replace(run, origin=origin)))
     assert code.count(".float()") == bool(expected)
     assert expected in code if expected else "hook" not in code
