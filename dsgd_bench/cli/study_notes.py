@@ -1,5 +1,6 @@
 """The notes and warnings that commands print about a study before it runs."""
 
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -26,6 +27,30 @@ def print_study_notes(resolution: "Resolution") -> None:
     study = resolution.study
     for note in (*plan.data_assumptions(study), *describe_options(study)):
         printing.print_stderr(f"dsgd-bench: {note}")
+    if resolution.request.command == "run" and not resolution.request.trials:
+        _advise_simulation(resolution)
+
+
+def _advise_simulation(resolution: "Resolution") -> None:
+    """Print how to get the job's links, if a job of several nodes runs on one host."""
+    from dsgd_bench.config import offered_cluster
+    from dsgd_bench.plugins import loader
+    from dsgd_bench.study import allocation
+
+    study, site = resolution.study, resolution.site
+    largest = max(study.trials, key=lambda trial: trial.mpi_ranks)
+    offered = offered_cluster.find_for(largest)
+    if not offered or offered.job.nodes == 1:
+        return
+    nodes = len(set(site.rank_nodes)) or len(allocation.batch_allocation(site.machine))
+    if max(nodes, allocation.count_planned_nodes(largest, site.machine)) <= 1:
+        workload = loader.reference_to(largest.problem.settings["workload"])
+        command = ["dsgd-bench", "simulate", str(resolution.request.study)]
+        printing.print_stderr(
+            f"dsgd-bench: your job has {offered.job.nodes} nodes, but this run "
+            "measures one host. To simulate the job's nodes and links: "
+            + shlex.join([*command, "--workload", workload])
+        )
 
 
 def describe_options(study: "Study") -> Iterator[str]:

@@ -26,11 +26,12 @@ from dsgd_bench.config.cells import candidates, node_forms
 from dsgd_bench.config.cluster import DEFAULT_CLUSTER, Cluster, describe_cluster
 from dsgd_bench.config.inputs import with_inputs
 from dsgd_bench.config.machine import read_machine_file
-from dsgd_bench.config.overrides import cluster_keys, options
+from dsgd_bench.config.overrides import cluster_keys, offered_keys, options
 from dsgd_bench.config.study import StudyFile
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host.placement import LocalPlacement
+from dsgd_bench.io import printing
 from dsgd_bench.io.trial_folder import TRACE
 from dsgd_bench.spec.machine import Machine, MachineFile
 from dsgd_bench.spec.request import AnyStudy, Request
@@ -109,6 +110,7 @@ def resolve(request: Request, job: JobFacts = NO_JOB) -> Resolution:
     # The options become overrides. They include the network, on which forms depend.
     request = options.select_sweep_size(request)
     source, tables, site = _choose_sweep(request, *_open_study(request), site)
+    request = _with_offered_keys(request, source, tables, site.cluster)
     overrides = options.list_overrides(request, tables)
     if tables and command in ("simulate", "tune"):
         cluster, overrides = cluster_keys.settle_network(
@@ -267,9 +269,30 @@ def _choose_sweep(
         return StudyFile(path, chosen), chosen, site
     if not isinstance(source, Study):
         return chosen, chosen, site
-    if len(config.read_study(source).trials) != len(source.trials):
-        return source, tables, site  # the caller has selected among its trials
+    if _has_selection(source):
+        return source, tables, site
     return config.read_study(structs.replace(source, tables=chosen)), chosen, site
+
+
+def _with_offered_keys(
+    request: Request, source: AnyStudy, tables: Table, cluster: Cluster
+) -> Request:
+    """Return a request whose changes begin with the measurement of its offered job."""
+    if not tables or request.command != "simulate":
+        return request
+    path = source.path if isinstance(source, StudyFile | Study) else Path()
+    changes = options.read_changes(request)
+    defaults, note = offered_keys.list_defaults(tables, changes, path, cluster)
+    if defaults and isinstance(source, Study) and _has_selection(source):
+        return request  # any override would bring the other trials back
+    if note:
+        printing.print_stderr(f"dsgd-bench: {note}")
+    return structs.replace(request, changes=(*defaults, *request.changes))
+
+
+def _has_selection(study: Study) -> bool:
+    """Return whether the caller has selected among a study's trials."""
+    return len(config.read_study(study).trials) != len(study.trials)
 
 
 def _expand_study(

@@ -5,6 +5,7 @@ and a wait for a rank that never offers can time out.
 """
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -19,6 +20,11 @@ from dsgd_bench.pytorch import internals
 
 CHUNK_BYTES = 2**22
 """Size of the parts of a message; a store rejects values of over 8 MiB."""
+
+LATE_SECONDS = 15
+"""The time for which rank 0 waits for the others, after it has saved the job."""
+
+ARRIVALS, DECISION = "dsgd_offer/arrivals", "dsgd_offer/decision"
 
 
 class Meeting:
@@ -61,6 +67,30 @@ class Meeting:
                 "the offer needs the data of all ranks, but some do not answer: call "
                 "offer() on every rank, after init_process_group"
             ) from None
+
+    def convene(self) -> str:
+        """Wait for all ranks; return why they cannot work together, or else ``""``."""
+        if self.size == 1:
+            return ""
+        try:
+            self.store.add(ARRIVALS, 1)
+            if self.rank:
+                self.store.wait([DECISION], timedelta(days=1))  # rank 0 is saving
+                return self.store.get(DECISION).decode()
+        except (RuntimeError, ValueError):
+            return "offer() was called before init_process_group"
+        end, obstacle = time.monotonic() + LATE_SECONDS, ""
+        while not obstacle and (arrived := self.store.add(ARRIVALS, 0)) < self.size:
+            time.sleep(0.05)
+            if time.monotonic() > end:
+                obstacle = f"only {arrived} of {self.size} ranks have called offer()"
+        self.store.set(DECISION, obstacle)
+        return obstacle
+
+    def dismiss(self) -> None:
+        """Release the ranks that wait in `convene` for a rank 0 that has failed."""
+        if not self.rank and (_has_group() or "store" in vars(self)):
+            self.store.set(DECISION, "the job was not saved")
 
     def _receive(self, topic: str, rank: int, seconds: float) -> bytes:
         parts = []

@@ -14,6 +14,7 @@ from threadpoolctl import threadpool_limits
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
+from dsgd_bench.config import offered_cluster
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of
@@ -142,7 +143,9 @@ def estimate_evaluation(trial: Trial) -> float:
 
 
 def estimate_gradient(trial: Trial, machine: Machine) -> float | None:
-    """Return the seconds of a gradient, if this host has the device to time it."""
+    """Return the seconds of a gradient, if an offer or this host can tell them."""
+    if offered := offered_cluster.find_gradient_seconds(trial):
+        return offered
     if can_time(trial):
         return _time_problem(_isolate_problem(trial).to_json())[0]
     timing = gpu_timing.time_problem(trial, machine)
@@ -154,10 +157,11 @@ def estimate_work(trial: Trial, machine: Machine, gradient: float) -> Work:
     is_module, is_on_gpu = trial.problem.kind == "torch", trial.compute.device != "cpu"
     is_padded = trial.compute.mode != "measured"
     problem, sample = problem_cache.outline_problem(trial), trial.measure.sample
+    offered = offered_cluster.find_gradient_seconds(trial)
     if (is_module or not is_padded) and (
         timing := gpu_timing.time_problem(trial, machine)
     ):
-        gradient = timing.trained_sample * trial.rank_batch
+        gradient = offered or timing.trained_sample * trial.rank_batch
         evaluation = timing.evaluated_sample * count_evaluated(problem, sample)
         return Work(gradient, evaluation, timing.first_setup, timing.setup)
 
@@ -177,7 +181,7 @@ def estimate_work(trial: Trial, machine: Machine, gradient: float) -> Work:
         first_setup += TORCH_IMPORT_SECONDS
         first_setup += problem_cache.time_build(trial, is_first=True)
         setup = problem_cache.time_build(trial, is_first=False)
-    return Work(gradient, evaluation, first_setup, setup)
+    return Work(offered or gradient, evaluation, first_setup, setup)
 
 
 def _estimate_cost(trial: Trial, machine: Machine) -> plan.TrialCost:

@@ -30,6 +30,7 @@ from tests.integration.compat import (
     ballast_checkpoints,
     later_additions,
     long_trials,
+    offered_clusters,
     offered_workloads,
     record_data,
     seed_records,
@@ -169,6 +170,10 @@ def write_offer():
     return {"offered workload": [offered_workloads.describe_offer()]}
 
 
+def write_cluster():
+    return {"cluster of an offer": [offered_clusters.record_cluster()]}
+
+
 def write_fingerprints():
     input_fingerprints.write(Path(), {("table.csv", "0" * 64): "1" * 64})
     return {"record of input fingerprints": files(input_fingerprints.RECORD_FILE)}
@@ -197,4 +202,4 @@ WITHOUT_TORCH = (
     write_seed_record,
     write_workload_record,
 )
-WITH_TORCH = (write_loop_states, write_images, write_offer)
+WITH_TORCH = (write_loop_states, write_images, write_offer, write_cluster)

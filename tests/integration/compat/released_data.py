@@ -122,6 +122,7 @@ OTHER_FORMATS = {
         9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
         10: ("snapshot-10", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
+    "cluster of an offer": {1: ("cluster-1", "job.cluster.toml")},
     "machine profile": {1: ("a1bab741", "imported.json")},
     "offered workload": {1: ("offer-1", "job.pt")},
     "record of a benchmark": {

@@ -1,6 +1,7 @@
 """The parts of ``torch.cuda`` that the CPU build of PyTorch lacks."""
 
 import ctypes
+import time
 from functools import partial
 from types import SimpleNamespace
 
@@ -43,8 +44,25 @@ def memory_reserved(device=None):
 
 
 class Event(torch.Event):
+    """An event with the host's time, which as in CUDA needs a synchronization."""
+
+    synchronized = 0.0
+
     def __new__(cls, *arguments, **options):
-        return torch.Event("cuda")
+        return super().__new__(cls, "cuda")
+
+    def record(self, *stream):
+        self.time = time.perf_counter()
+        super().record(*stream)
+
+    def synchronize(self):
+        super().synchronize()
+        Event.synchronized = max(Event.synchronized, getattr(self, "time", 0.0))
+
+    def elapsed_time(self, end):
+        if end.time > Event.synchronized:
+            raise RuntimeError("Both events must be completed before elapsed_time")
+        return 1e3 * (end.time - self.time)
 
 
 def current_stream(device=None):
