@@ -213,6 +213,10 @@ def describe(fabric: Fabric, device: Device) -> dict[str, Any]:
             "transport_why": transport["why"],
         }
         return described | all_reduce
+    if transport["windows"] == "ipc" and len({gpu["pci"] for gpu in gpus}) > 1:
+        from dsgd_bench.fabric.gpu.peer_rate import measure_copy_rates
+
+        gpus = fabric.gather(own | measure_copy_rates(fabric))
     kinds = {
         f"{g['name']}, CuPy {g['cupy']}, {g['platform']} {g['runtime']}" for g in gpus
     }
