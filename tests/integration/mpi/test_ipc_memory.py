@@ -1,6 +1,7 @@
 """The order of copies, notices and releases of IPC memory, on a mock GPU."""
 
 import threading
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -137,3 +138,22 @@ def test_buckets_that_are_ready_together_share_their_barriers(
     device.close()
     np.testing.assert_allclose(mean, values, rtol=1e-6)
     assert len(met) == barriers
+
+
+def test_the_rates_of_the_slowest_peer_and_of_the_bus_are_measured(
+    device, fabric, monkeypatch
+):
+    from dsgd_bench.fabric.gpu import peer_rate
+
+    seconds = iter([2.0, 1.0, 3.0] * (fabric.size - 2) + [9.0, 4.0, 5.0, 2.0, 0.5, 2.0])
+    clock = [0.0]
+    timed = SimpleNamespace(now=lambda: clock[0], rank=fabric.rank, size=fabric.size)
+    timed.barrier, timed.gather = fabric.barrier, fabric.gather
+    timed.nodes = fabric.nodes
+    monkeypatch.setattr(peer_rate, "COPY_BYTES", 100)
+    monkeypatch.setattr(
+        peer_rate.cuda, "copy", lambda *_: clock.insert(0, clock[0] + next(seconds))
+    )
+    rates = peer_rate.measure_copy_rates(timed)
+    device.close()
+    assert rates == {"peer_rate": 200.0, "bus_rate": 1600.0}
