@@ -19,7 +19,8 @@ def name_row(trial: TrialInfo) -> str:
 def name_form(trial: TrialInfo) -> str:
     """Return the parts of a trial's label that its row does not give."""
     known = (trial.cell.row or trial.label).split(", ")
-    parts = [part for part in trial.label.split(", ") if part not in known]
+    label = trial.label.split(", ")
+    parts = [part.removeprefix(f"{known[0]}-") for part in label if part not in known]
     return ", ".join(filter(None, [*parts, name_groups(trial)]))
 
 

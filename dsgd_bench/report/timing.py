@@ -16,9 +16,9 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_step
 from dsgd_bench.analysis.sweep_rows import choose_fastest, name_form, name_row
 from dsgd_bench.io.fom_line import FigureOfMerit
 from dsgd_bench.io.phrases import pluralize
-from dsgd_bench.report.answer import hardware
 from dsgd_bench.report.answer.grid import Column, list_columns
 from dsgd_bench.report.answer.overview import Overview
+from dsgd_bench.report.answer.setup import describe_model
 from dsgd_bench.report.conditions import name_size
 from dsgd_bench.report.export.metrics import ANSWER_COLUMNS, PRINTED
 from dsgd_bench.report.study import StudyReport
@@ -26,8 +26,9 @@ from dsgd_bench.report.tables.numbers import format_number, format_rounded, form
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, TableSection
 
 NO_WINNER = (
-    "Step times name no winner, because the algorithms need different numbers of steps."
-    " The sweep without --timing-only compares their times to a target."
+    "Step times name no winner: the algorithms need different numbers of steps,"
+    " and an asynchronous one keeps its pace even if its messages fall behind. The"
+    " sweep without --timing-only compares their times to a target."
 )
 
 
@@ -103,8 +104,7 @@ class TimingReport(StudyReport):
     @cached_property
     def overview(self) -> Overview:
         """The set-up, the state of the cluster, and the table of step times."""
-        rows = [config for _, shown in self._grid for config in shown]
-        sentences = [hardware.describe(rows)]
+        sentences = [describe_model([column for column, _ in self._grid])]
         bandwidths = [
             f"{format_si(bus, 'B/s')} on {name_size(size, [*self._rates])}"
             for size, rates in self._rates.items()
@@ -120,7 +120,7 @@ class TimingReport(StudyReport):
             sentences.append("No slow host was found.")
         title = "Plain DDP, and each algorithm's fastest form without accumulation"
         return Overview(
-            sentences=(" ".join(filter(None, sentences)), *self.findings),
+            sentences=(" ".join(sentences), *self.findings),
             sections=(TableSection(title, self._build_table(), [NO_WINNER]),),
             lists_configs=False,
         )
@@ -131,7 +131,7 @@ class TimingReport(StudyReport):
             starts.append(len(cells))
             place = pluralize(column.size, column.unit), column.phrase or NO_SLOWDOWN
             for config in shown:
-                trial, figures = config.trial, format_figures(config.group)
+                trial, figures = config.trial, _format_figures(config.group)
                 cells.append((*place, name_row(trial), *figures, name_form(trial)))
                 place = "", ""
         names = "size", "condition", "algorithm", "step [ms]", "throughput", "form"
@@ -139,7 +139,7 @@ class TimingReport(StudyReport):
         return ReportTable(tuple(columns), tuple(cells), tuple(starts[1:]))
 
 
-def format_figures(group: RunGroup) -> tuple[str, str]:
+def _format_figures(group: RunGroup) -> tuple[str, str]:
     """Return the milliseconds of a step, and the tokens or samples per second."""
     if not (step := group.median(per_step)):
         return "failed", ""

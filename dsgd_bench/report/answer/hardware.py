@@ -14,15 +14,16 @@ from dsgd_bench.report.tables.numbers import format_si
 CPU_PATHS = {"shared": "shared memory", "mpi": "MPI"}
 
 
-def describe(rows: Sequence[ConfigSummary]) -> str:
-    """Return that sentence for the largest number of nodes."""
+def describe(rows: Sequence[ConfigSummary], forms: Sequence[ConfigSummary]) -> str:
+    """Return that sentence for the most nodes; all `forms` have measured the links."""
     runs = [row.group.first for row in rows if row.has_result]
     if not runs:
         return ""
     nodes = max(run.trial.nodes for run in runs)
     runs = [run for run in runs if run.trial.nodes == nodes]
     devices = join_names(sorted(set(map(_name_device, runs))), "or")
-    route = [_name_paths(runs), _name_links(runs) if nodes > 1 else "within one host"]
+    timed = [run for x in forms for run in x.group.runs if run.trial.nodes == nodes]
+    route = [_name_paths(runs), _name_links(timed) if nodes > 1 else "within one host"]
     return f"The ranks use {devices}, and communicate {' '.join(filter(None, route))}."
 
 

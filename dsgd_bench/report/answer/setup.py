@@ -140,8 +140,10 @@ def describe_model(columns: Sequence[Column]) -> str:
         subject = f"Each of {join_names(problems)}"
     else:
         subject = f"Each of {len(problems)} problems"
+    forms = [config for column in columns for config in column.verdict.configs]
+    is_sweep = "protocol" in rows[0].trial.factors or rows[0].trial.is_timing_only
     sentences = [
-        hardware.describe(rows) if "protocol" in rows[0].trial.factors else "",
+        hardware.describe(rows, forms) if is_sweep else "",
         describe_gpu_links(rows[0].trial.factors),
         f"{subject} {_describe_gradients(plain or rows)}.",
         _describe_precision(rows),

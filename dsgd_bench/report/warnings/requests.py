@@ -52,6 +52,8 @@ def _find_limit(run: RunMetrics, rate: float) -> float:
         return factors.get("network.inter_node.bandwidth") or math.inf
     if measured := measure_link_rate([run]):
         return measured if measured < MIN_REACHED_SHARE * rate else math.inf
+    if run.trial.nodes > 1 and (known := run.provenance.get("links", {}).get("rate")):
+        return float(known)
     try:
         timed = msgspec.convert(
             run.provenance.get(TIMINGS_KEY, {}), dict[str, list[Timing]]

@@ -8,7 +8,9 @@ import pytest
 
 from dsgd_bench.analysis.diagnosis.findings import Fault
 from dsgd_bench.analysis.diagnosis.studies import diagnose_study
+from dsgd_bench.analysis.metrics.link_load import link_rate
 from dsgd_bench.analysis.metrics.run_environment import GpuSharing, RunEnvironment
+from dsgd_bench.report.answer import hardware
 from dsgd_bench.report.collect import CollectedTrials
 from dsgd_bench.report.export import summary_files
 from dsgd_bench.report.html import page
@@ -131,3 +133,31 @@ def test_microseconds_of_skew_are_not_a_slow_link():
         rates = run.provenance[RATES_KEY]
         run.provenance[RATES_KEY] = [(sender, 10 * rate) for sender, rate in rates]
     assert not list_findings(runs)
+
+
+def declare(runs, rate, **hosts):
+    links = {"rate": rate, "hosts": hosts}
+    return [replace(x, provenance={**x.provenance, "links": links}) for x in runs]
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+@pytest.mark.parametrize(("declared", "is_finding"), [(19e9, False), (21e9, True)])
+def test_a_link_under_half_of_its_declared_rate_is_a_finding(
+    nodes, declared, is_finding
+):
+    runs = declare(create_runs(settings={"protocol": 2}, nodes=nodes), declared)
+    assert list_findings(runs) == [(Fault.BELOW_DECLARED, ())] * is_finding
+    study = StudyReport.of(CollectedTrials(Path("mine"), rows=runs))
+    rate = f"{declared / 1e9:g} Gbit/s"
+    sentence = f"10 Gbit/s instead of the declared {rate}"
+    assert any(sentence in text for text in study.findings) == is_finding
+    assert hardware.describe(study.configs, study.configs).endswith(
+        f"links of a measured 10 Gbit/s per node (declared: {rate})."
+    )
+    assert link_rate(runs[0]) == pytest.approx(10e9)
+
+
+def test_a_host_is_held_to_its_own_declared_rate():
+    runs = create_runs(nodes=2, links={1: 0.1})
+    assert list_findings(declare(runs, 10e9)) == [(Fault.BELOW_DECLARED, ())]
+    assert not list_findings(declare(runs, 10e9, n1=1e9))
