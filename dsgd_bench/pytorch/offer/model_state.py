@@ -1,5 +1,6 @@
 """The state of a script's model that a pickle loses, or that a trial would reset."""
 
+import gc
 from typing import Any
 
 import torch
@@ -54,6 +55,15 @@ def restore(model: torch.nn.Module, content: dict[str, Any]) -> None:
     vars(model)[traits.ATTRIBUTE] = content.get("traits", {})
     for layer, options in content["compiled"]:
         layer.compile(**options)
+
+
+def find_wrapper(model: Any) -> Any:
+    """Return the DDP around a model, which holds its hook and buckets, or the model."""
+    for each in gc.get_objects():  # a module does not know what contains it
+        is_ddp = issubclass(type(each), torch.nn.parallel.DistributedDataParallel)
+        if is_ddp and getattr(each, "module", each) is model:
+            return each
+    return model
 
 
 def freeze_layers(model: Any) -> None:

@@ -202,9 +202,13 @@ def wrap(model):
         (HOOKED + "hook = fp16_compress_hook", "16-bit"),
         (HOOKED + "hook = fp16_compress_wrapper(allreduce_hook)", "hook"),
         (HOOKED + "hook = allreduce_hook", "float32"),
+        (
+            HOOKED + "hook = fp16_compress_hook; ddp = wrap(model); wrap = lambda x: x",
+            "16-bit",
+        ),
         ("model = convnet(nn.SyncBatchNorm(8))", "sync-norm"),
     ],
-    ids=range(4),
+    ids=range(5),
 )
 def test_the_communication_of_the_script_is_known(changes, messages):
     from dsgd_bench.problems.pytorch.precision import classify_messages
@@ -251,6 +255,15 @@ def test_rank_0_gets_the_data_of_all_ranks(monkeypatch):
     assert gather([torch.arange(3), torch.arange(3)]).tolist() == [0, 1, 2]
     streams = [iter(torch.arange(start, 9).unfold(0, 2, 2)) for start in (0, 1)]
     assert [x.tolist() for x in gather(streams)] == [[0, 1], [2, 3], [1, 2], [3, 4]]
+
+
+def test_a_shard_that_changes_on_its_way_to_rank_0_is_rejected():
+    class Shard(list):
+        def __reduce__(self):  # as if it read its rank from an imported module
+            return list, ([0, 1],)
+
+    with pytest.raises(ConfigError, match="depend on the rank that reads them"):
+        gather([[0, 1], Shard([2, 3])])
 
 
 def test_a_truncated_file_is_replaced_but_a_checkpoint_is_not():
