@@ -124,7 +124,7 @@ OTHER_FORMATS = {
     },
     "cluster of an offer": {1: ("cluster-1", "job.cluster.toml")},
     "machine profile": {1: ("a1bab741", "imported.json")},
-    "offered workload": {1: ("offer-1", "job.pt")},
+    "offered workload": {1: ("offer-1", "job.pt"), 2: ("offer-2", "job.pt")},
     "record of a benchmark": {
         1: ("benchmark-record-1", "results/standard/benchmark.json")
     },
