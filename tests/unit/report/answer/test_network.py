@@ -4,6 +4,7 @@ import pytest
 
 from dsgd_bench.config import read_study
 from dsgd_bench.report.answer.network import describe_network
+from dsgd_bench.report.gpu_paths import name_gpu_links
 from dsgd_bench.spec.network import PCIE_STAGING, PRESETS
 
 LATENCY = "25 \N{MICRO SIGN}s latency"
@@ -37,3 +38,18 @@ def test_the_path_between_gpus_does_not_change_the_network():
     staging = {"bandwidth": PCIE_STAGING.bandwidth, "host_rate": PCIE_STAGING.host_rate}
     text = describe(preset="ethernet-10", staging=staging | {"transport": "gpu-aware"})
     assert text.startswith("ethernet-10 (")
+
+
+@pytest.mark.parametrize(
+    ("preset", "ranks", "text"),
+    [
+        ("nvswitch", 4, "NVLink with 370 GB/s"),
+        ("pcie", 2, "PCIe with 12 GB/s"),
+        ("nvswitch", 1, ""),
+        ("ethernet-10", 4, ""),
+        ("cloud-tcp", 4, ""),
+    ],
+)
+def test_only_the_links_between_gpus_are_named(preset, ranks, text):
+    links = name_gpu_links(PRESETS[preset].intra_node.bandwidth, ranks)
+    assert links.partition(" inside a node")[0] == text

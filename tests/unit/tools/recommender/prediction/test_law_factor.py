@@ -8,6 +8,8 @@ from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.cli import main
 from dsgd_bench.config.standard.benchmark_forms import FORMS
 from dsgd_bench.tools.recommender.conditions import Conditions
+from dsgd_bench.tools.recommender.prediction import prediction
+from dsgd_bench.tools.recommender.prediction.answer import describe_verdict
 from dsgd_bench.tools.recommender.prediction.candidates import CORE_ALGORITHMS
 from dsgd_bench.tools.sample_factors.factor import Source
 from dsgd_bench.tools.standard.hours import law
@@ -55,9 +57,21 @@ def test_dasgd_must_lead_with_the_cautious_weight_of_delay(monkeypatch):
     machine = {"ranks": 3, "profile": "ethernet-10", **LARGE}
     found = only("kind=dasgd", **machine)
     assert found.gain(found.predictions[0]) > 1.02
-    assert found.winner is None
+    monkeypatch.setattr(prediction, "FORMULA_LEAD", 1.02)
+    assert only("kind=dasgd", **machine).winner is None
     monkeypatch.setattr(law, "CAUTIOUS_CALIBRATION", law.CALIBRATION)
     assert only("kind=dasgd", **machine).answer == "dasgd"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("bandwidth", "is_advised"), [(200e9, False), (25e9, True)])
+def test_the_formula_advises_a_rival_only_with_a_lead_of_a_fifth(bandwidth, is_advised):
+    machine = {"machine": "slurm-gpu", "nodes": 4, "bandwidth": bandwidth}
+    found = only("kind=odsgd-colocated", "warmup=0", parameters="124M", **machine)
+    gain = found.gain(found.predictions[0])
+    assert gain > 1.02
+    assert (found.winner is not None) == (gain > 1.2) == is_advised
+    assert ("a fifth" in describe_verdict(found)) != is_advised
 
 
 def test_a_measurement_of_the_user_replaces_the_law(tmp_path):
