@@ -3,6 +3,7 @@
 import errno
 import os
 import re
+import signal
 import subprocess
 import sys
 import textwrap
@@ -296,6 +297,11 @@ def test_an_aborted_write_names_its_cause(error, message, monkeypatch):
     monkeypatch.setattr(torch, "save", lambda value, file: save(value, Failing(file)))
     assert message in offer("")
     assert os.listdir() == ["train.py"]  # noqa: PTH208
+
+
+def test_the_scripts_handler_of_sigterm_is_removed():
+    offer("import signal; signal.signal(signal.SIGTERM, print)")
+    assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
 
 
 def test_an_offer_runs_none_of_the_scripts_handlers():

@@ -7,6 +7,7 @@ import io
 import sys
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
+from unittest import mock
 
 from tests.support.processes.forked_trials import forked_trials
 from tests.support.workloads.offers import run_offer
@@ -112,10 +113,11 @@ JOBS = {
 
 
 def describe_offer(changes, device):
-    """Return all that the offer of a job prints."""
+    """Return all that the offer of a job prints, without timing it."""
     script = Path("train.py").absolute()
     script.write_text(SCRIPT.format(changes=changes, device=device))
-    with redirect_stdout(io.StringIO()) as text, redirect_stderr(text):
+    untimed = mock.patch("dsgd_bench.pytorch.offer.measurement.measure_and_report")
+    with untimed, redirect_stdout(io.StringIO()) as text, redirect_stderr(text):
         run_offer(script)
     return text.getvalue()
 
