@@ -111,7 +111,7 @@ def _read_lightning(trainer: Any, code: UserCode) -> Workload:
     )
     workload = lightning_module.adapt(workload, code)
     # A trial's counters stay 0, so the proof rejects a loss that depends on them.
-    trainer.fit_loop.epoch_progress.current.processed = trainer.max_epochs or 1
+    trainer.fit_loop.epoch_progress.current.completed = trainer.max_epochs or 1
     progress = trainer.fit_loop.epoch_loop.automatic_optimization.optim_progress
     progress.optimizer.step.total.completed = workload.steps or 1
     if trainer.model is module:
