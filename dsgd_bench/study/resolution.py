@@ -168,7 +168,7 @@ def describe_site(request: Request, job: JobFacts = NO_JOB) -> Site:
     if request.command != "simulate":
         machine = _change_machine(file.machine, request)
         if not (cluster.profile or cluster.bandwidth):  # nothing describes the links
-            cluster = DEFAULT_CLUSTER
+            cluster = cluster if cluster.requests_gpus else DEFAULT_CLUSTER
         elif request.command in ("plan", "submit") and not cluster.bandwidth:
             machine = _with_profile_rate(machine, cluster)
     return Site(

@@ -263,6 +263,14 @@ def test_a_machine_file_is_one_cluster(profile, name, inside, links):
     assert {x.allreduce.algorithm for x in networks} == {"hierarchical"}
 
 
+def test_the_searches_of_a_job_run_on_its_gpu_nodes(set_host):
+    set_host()
+    line = (
+        f"submit sweep --machine gpus.toml --nodes 2 --slowdowns none {NARROW} --tune"
+    )
+    assert resolve_command(*line.split()).site.cluster.name == "nvswitch"
+
+
 def test_written_networks_and_cpus_replace_the_default_of_gpu_nodes():
     text = shipped.study_file("sweep").read_text()
     network = 'network = { preset = "nvlink-efa", rails = 2 }'

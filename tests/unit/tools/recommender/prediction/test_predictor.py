@@ -95,7 +95,7 @@ def test_no_plan_beats_the_recommended_one_throughout_its_interval():
         found = Forecast(cluster, baseline, (draw_plan(), draw_plan(), draw_plan()))
         best, lead = found.recommended, 1.0 if found.winner else 1.05
         assert found.order[0] is best
-        for rival in baseline, *found.predictions:
+        for rival in baseline, *found.advisable:
             assert min(map(truediv, best.seconds, rival.seconds)) <= lead
             assert min(map(truediv, found.speedup(rival), found.speedup(best))) <= lead
             if found.is_faster(rival):
