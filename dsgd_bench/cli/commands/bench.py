@@ -55,7 +55,7 @@ def add_parser(subparsers: Subparsers) -> None:
 def execute(arguments: argparse.Namespace) -> int:
     """Run one microbenchmark, launching MPI ranks if it needs them."""
     from dsgd_bench import config
-    from dsgd_bench.config import machine_copies
+    from dsgd_bench.study import results_folder
     from dsgd_bench.study.ranks import rank_process
     from dsgd_bench.tools.bench.registry import BENCHMARKS
 
@@ -73,7 +73,7 @@ def execute(arguments: argparse.Namespace) -> int:
         else Machine(threads_per_rank=getattr(options, "threads", 1))
     )
     if output := getattr(options, "json", None):  # it has the ranks' variables
-        machine_copies.protect(output, machine_file, is_folder=False)
+        results_folder.protect(output, machine_file, is_folder=False)
     return rank_process.launch_subcommand(
         machine, options.ranks, rank_argv, printing.print_line
     )

@@ -9,7 +9,7 @@ from pathlib import Path
 from dsgd_bench import config
 from dsgd_bench.algorithms import ALGORITHMS
 from dsgd_bench.cli.arguments import Subparsers, add_command, check_output_file
-from dsgd_bench.config import machine_copies, shipped
+from dsgd_bench.config import shipped
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import files, printing, user_text
 from dsgd_bench.spec.schema import did_you_mean
@@ -219,6 +219,8 @@ def _copy_template(
                 files.write_bytes(destination, files.read_bytes(path))
     content = files.read_bytes(source)
     if is_machine:
-        machine_copies.protect(target, source, is_folder=False)
+        from dsgd_bench.study import results_folder
+
+        results_folder.protect(target, source, is_folder=False)
     files.write_bytes(target, content)
     return target

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from threadpoolctl import threadpool_limits
 
 from dsgd_bench.api.execution import build_request
-from dsgd_bench.config import machine_copies
 from dsgd_bench.errors import ConfigError, TraceError
 from dsgd_bench.host import provenance
 from dsgd_bench.io import files, printing
 from dsgd_bench.spec.request import AnyStudy, ClusterOptions
 from dsgd_bench.spec.trial import Study
+from dsgd_bench.study import results_folder
 from dsgd_bench.study.loader import read_study
 from dsgd_bench.study.resolution import Resolution, resolve
 
@@ -96,7 +96,7 @@ def describe_searches(resolution: Resolution) -> "TuningSetup":
 
     request, cluster = resolution.request, resolution.site.cluster
     folder = request.results / resolution.study.name
-    machine_copies.protect(folder, request.cluster.machine)
+    results_folder.protect(folder, request.cluster.machine)
     is_simulated = request.command == "simulate"
     if cluster.profile is None and not networks.has_network(resolution.whole):
         if is_simulated:  # on the network of the trials

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from dsgd_bench.config import machine_copies
 from dsgd_bench.errors import ConfigError
+from dsgd_bench.study import results_folder
 from tests.support.runs.bundle_files import STUDY
 
 
@@ -42,13 +42,13 @@ def test_a_folder_is_closed_as_far_as_the_file(machine, tmp_path, file, home, ex
     folder.chmod(0o2775)
     machine.chmod(file)
     machine.parent.chmod(home)
-    machine_copies.protect(folder, machine)
+    results_folder.protect(folder, machine)
     assert read_mode(folder) == expected
 
 
 def test_a_private_folder_above_both_changes_nothing(machine):
     machine.parent.chmod(0o700)
-    machine_copies.protect(machine.with_name("results"), machine)
+    results_folder.protect(machine.with_name("results"), machine)
     assert not machine.with_name("results").exists()
 
 
@@ -59,7 +59,7 @@ def test_a_folder_that_cannot_be_closed_is_rejected(machine, tmp_path, monkeypat
     machine.chmod(0o600)
     monkeypatch.setattr(Path, "chmod", refuse)
     with pytest.raises(ConfigError, match="a folder of your own"):
-        machine_copies.protect(tmp_path / "shared", machine)
+        results_folder.protect(tmp_path / "shared", machine)
 
 
 @pytest.mark.slow
