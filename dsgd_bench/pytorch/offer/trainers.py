@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from fractions import Fraction
 from typing import Any
 
 import torch
@@ -132,10 +133,11 @@ def _read_transformers(
     _reject(features, code)
     clip = max(given.max_grad_norm, 0)
     precision = _name_precision(trainer.accelerator.mixed_precision != "no")
+    limit = TOLERANCES[precision]
     with code.running(lambda: "starting its Trainer"):
         batches, buffers = _compute_first_gradient(trainer)
-        error = _match_gradient(trainer, batches, changes.get("loss"))
-    if not error <= TOLERANCES[precision]:
+        error = _match_gradient(trainer, batches, changes.get("loss"), limit)
+    if not error <= limit:
         raise code.error(
             f"has another gradient than its Trainer, by {error:.1%}",
             "give its own or smoothed loss as Workload.of(trainer, loss=...). If the "
@@ -200,7 +202,7 @@ def _compute_first_gradient(trainer: Any) -> tuple[list[Any], list[Any]]:
     return batches, buffers
 
 
-def _match_gradient(trainer: Any, batches: list[Any], loss: Any) -> float:
+def _match_gradient(trainer: Any, batches: list[Any], loss: Any, limit: float) -> float:
     """Give the model its Trainer's scale; return the difference of their gradients."""
     key = "logits" if loss else "loss"
 
@@ -227,8 +229,12 @@ def _match_gradient(trainer: Any, batches: list[Any], loss: Any) -> float:
             output.register_hook(lambda gradient: factor * gradient)
 
     wanted, found = collect(), repeat()
-    # If a model ignores num_items_in_batch, Trainer sums over batches and ranks.
-    if (factor := round(float(wanted.norm() / found.norm()))) > 1:
+    # Trainer sums over batches and ranks if a model ignores num_items_in_batch, and
+    # it counts one label too many in each sequence of some language models.
+    factor = float(Fraction(float(wanted.norm() / found.norm())).limit_denominator(999))
+    if math.isclose(factor, round(factor), rel_tol=limit):
+        factor = round(factor)
+    if factor != 1:
         trainer.model.register_forward_hook(scale)
         found = repeat()
     return float((wanted - found).norm() / wanted.norm())

@@ -120,7 +120,7 @@ def train_plain_ddp():
     ("name", "changes"),
     [("transformers", ""), ("transformers", "use_llama()"), ("lightning", "")],
 )
-def test_plain_ddp_ends_at_the_trainers_model(name, changes, tmp_path, no_figures):
+def test_plain_ddp_ends_at_the_trainers_model(name, changes, tmp_path, request):
     script = write_script(name, changes)
     for offer in "job", "":
         process = run_torchrun(2, script, cwd=tmp_path, DSGD_BENCH_OFFER=offer)
@@ -128,6 +128,7 @@ def test_plain_ddp_ends_at_the_trainers_model(name, changes, tmp_path, no_figure
         assert Path("final.pt").exists() == (not offer)
     job = Workload.load("job.pt")
     assert (job.ranks, job.batch, job.accumulation, job.steps) == (2, 4, 2, 6)
+    request.getfixturevalue("no_figures")  # Lightning has needed matplotlib
     initial, ours = train_plain_ddp()
     first, found, wanted = (
         torch.cat([model[key].detach().flatten() for key in initial])
