@@ -33,7 +33,7 @@ def print_study_notes(resolution: "Resolution") -> None:
 
 def _advise_simulation(resolution: "Resolution") -> None:
     """Print how to get the job's links, if a job of several nodes runs on one host."""
-    from dsgd_bench.config import offered_cluster
+    from dsgd_bench.config.overrides import offered_cluster
     from dsgd_bench.plugins import loader
     from dsgd_bench.study import allocation
 

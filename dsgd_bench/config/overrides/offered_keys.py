@@ -6,11 +6,11 @@ the user's study describes that part.
 
 from pathlib import Path
 
-from dsgd_bench.config import offered_cluster, pinning, shipped, sweep, tuned
+from dsgd_bench.config import pinning, shipped, sweep, tuned
 from dsgd_bench.config.cluster import Cluster
-from dsgd_bench.config.offered_cluster import OfferedCluster
-from dsgd_bench.config.overrides import axes
+from dsgd_bench.config.overrides import axes, offered_cluster
 from dsgd_bench.config.overrides.model_options import DIGITS_SECONDS
+from dsgd_bench.config.overrides.offered_cluster import OfferedCluster
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.to_toml import format_value
 from dsgd_bench.errors import ConfigError

@@ -13,7 +13,7 @@ from typing import NoReturn
 import torch
 from torch import distributed
 
-from dsgd_bench.config import offered_cluster
+from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.host import environment
 from dsgd_bench.io import printing
 from dsgd_bench.plugins import loader

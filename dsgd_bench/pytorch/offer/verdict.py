@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd_bench.config.offered_cluster import OfferedCluster, TimedJob
+from dsgd_bench.config.overrides.offered_cluster import OfferedCluster, TimedJob
 from dsgd_bench.fabric.step_timers import STREAMS_PER_PASS
 from dsgd_bench.io.phrases import pluralize
 from dsgd_bench.pytorch.offer.timing import LOADING, UPDATE, Round, Timing

@@ -14,7 +14,7 @@ from threadpoolctl import threadpool_limits
 
 from dsgd_bench.algorithms import ALGORITHMS, BASELINE
 from dsgd_bench.analysis import tuning_cost
-from dsgd_bench.config import offered_cluster
+from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.host import environment, provenance
 from dsgd_bench.problems import Problem
 from dsgd_bench.problems.base import extras_of

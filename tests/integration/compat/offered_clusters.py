@@ -7,7 +7,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from dsgd_bench.config import offered_cluster
+from dsgd_bench.config.overrides import offered_cluster
 from tests.integration.compat import record_data
 from tests.support.runs.offer_timings import build_timing
 

@@ -1,12 +1,14 @@
 """The timing of a launched script's job, and its end if a rank or a loader fails."""
 
 import shlex
+import sys
 import time
 from pathlib import Path
 
 import pytest
+from tests.support.processes.offers import offer_script
 
-from dsgd_bench.config import offered_cluster
+from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.pytorch import Workload
 from tests.support import emulated_cuda
 from tests.support.paths import ROOT
@@ -146,6 +148,28 @@ def test_a_loader_that_hangs_is_ended_at_the_limit():
     assert failure.endswith("its loader need more than the limit of 30 s.")
     state = Path("worker")
     assert not state.exists() or "zombie" in state.read_text()
+
+
+ONE_PROCESS = """
+import torch
+from dsgd_bench.pytorch import Workload
+
+torch.manual_seed(0)
+batches = iter([(torch.randn(2, 3), torch.randn(2, 1)) for _ in range(4)])
+Workload(torch.nn.Linear(3, 1), batches, loss=torch.nn.MSELoss()).offer()
+"""
+
+
+def test_a_used_up_stream_is_timed_and_a_later_failure_keeps_that(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    assert offer_script(ONE_PROCESS) == 0
+    assert "on 1 CPU rank of 1 node" in capsys.readouterr().out
+    offered = offered_cluster.read(FILE)
+    assert not any(key.startswith(("network", "slowdown")) for key in offered.keys)
+    monkeypatch.setattr("dsgd_bench.pytorch.offer.timing.measure", None)
+    assert offer_script(ONE_PROCESS) == 0
+    assert "The job was not timed" in capsys.readouterr().out
+    assert offered_cluster.read(FILE) == offered
 
 
 def test_the_clock_stops_during_a_compilation():

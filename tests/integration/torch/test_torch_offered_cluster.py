@@ -7,7 +7,7 @@ import pytest
 
 import dsgd_bench as db
 from dsgd_bench.cli import dispatch, study_notes
-from dsgd_bench.config import offered_cluster
+from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.spec.request import ClusterOptions, Option, Request
 from dsgd_bench.study.resolution import resolve

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dsgd_bench.config import offered_cluster
-from dsgd_bench.config.offered_cluster import OfferedCluster, TimedJob
+from dsgd_bench.config.overrides import offered_cluster
+from dsgd_bench.config.overrides.offered_cluster import OfferedCluster, TimedJob
 from dsgd_bench.errors import ConfigError
 
 JOB = TimedJob("cpu", batch=4, nodes=3)
