@@ -14,14 +14,12 @@ from typing import Any
 from dsgd_bench import problems
 from dsgd_bench.algorithms.support import BLOCKWISE_CODECS
 from dsgd_bench.graphs import GRAPHS
-from dsgd_bench.io.redaction import redact_settings
+from dsgd_bench.io.redaction import NUMBERED_TEXT, redact_settings
 from dsgd_bench.plugins.loader import is_pinned
 from dsgd_bench.problems.registry import shared_names
 from dsgd_bench.spec.communication import CODEC_ONLY
 from dsgd_bench.spec.input_file import INPUT_KEYS
 from dsgd_bench.spec.trial import ProblemSpec
-
-NUMBERED_TEXT = re.compile(r"withheld-\d+")
 
 PUBLIC_WORDS = frozenset({
     "", *GRAPHS, *BLOCKWISE_CODECS, *CODEC_ONLY, "float32", "float16",

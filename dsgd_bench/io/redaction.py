@@ -20,6 +20,9 @@ from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
 WITHHELD = "(withheld)"
 """Placeholder for a value that is not published."""
 
+NUMBERED_TEXT = re.compile(r"withheld-\d+")
+"""Pattern of the placeholder for a text argument."""
+
 ERROR_WITHHELD = "the error message is not published"
 
 MIN_SECRET_NUMBER = 1000

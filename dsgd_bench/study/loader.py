@@ -13,6 +13,7 @@ from dsgd_bench.config.identity import trial_id
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.io import user_text
 from dsgd_bench.io.trial_folder import JOB, TRACE
+from dsgd_bench.spec.cell import CellSpec
 from dsgd_bench.spec.request import AnyStudy
 from dsgd_bench.spec.trial import Study
 from dsgd_bench.trace import command_record, trials
@@ -111,7 +112,7 @@ def read_results_folder(folder: Path, *, is_simulated: bool) -> Study:
     """
     from dsgd_bench.analysis.selection.folder import list_withdrawn  # not for ranks
 
-    withdrawn, cells = list_withdrawn(folder), {}
+    withdrawn, cells = list_withdrawn(folder), dict[str, CellSpec]()
     for command in command_record.read(folder):  # a trace lacks the role in a race
         cells |= {trial_id(trial): trial.cell for trial in command.list_trials()}
     repeated = []
