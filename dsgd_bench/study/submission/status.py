@@ -204,7 +204,8 @@ def read_status(folder: Path, study: Study | None = None) -> StatusSummary:
     elif "missing" in status.counts:
         _mention_other_trials(status, index, _index_stored_trials(folder, job_records))
     has_plan_job = job_records and not list(job_records.values())[-1].trials
-    if has_plan_job or (stage_runs and not index):
+    is_open = stage_runs or set(status.counts) != {"finished"}
+    if (has_plan_job and is_open) or (stage_runs and not index):
         status.notes += (_describe_plan_progress(status, stage_runs),)
     status.notes += tuple(_explain_job_states(status))
     status.notes += tuple(_explain_failures(status, list(job_records)))

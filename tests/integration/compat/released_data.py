@@ -171,6 +171,7 @@ OTHER_FORMATS = {
         11: ("summary-11", "summary.json"),
         12: ("summary-12", "results/corrected/summary.json"),
         13: ("summary-13", "results/corrected/summary.json"),
+        14: ("summary-14", "summary.json"),
     },
     "training-loop state": {
         1: ("loop-states-1", "rank-0.pt"),
