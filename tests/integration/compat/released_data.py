@@ -147,6 +147,7 @@ OTHER_FORMATS = {
     "record of a workload": {
         1: ("workload-1", "results/workload.json"),
         2: ("workload-2", "results/workload.json"),
+        3: ("workload-3", "results/workload.json"),
     },
     "record of simulated seeds": {
         1: ("seeds-1", "results/seeds.json"),
