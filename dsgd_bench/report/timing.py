@@ -126,7 +126,8 @@ class TimingReport(StudyReport):
         )
 
     def _build_table(self) -> ReportTable:
-        cells, starts = [], []
+        cells: list[tuple[str, ...]] = []
+        starts = []
         for column, shown in self._grid:
             starts.append(len(cells))
             place = pluralize(column.size, column.unit), column.phrase or NO_SLOWDOWN
