@@ -26,7 +26,7 @@
 ##SBATCH --ntasks-per-node=4
 ##SBATCH --cpus-per-task=4
 ##SBATCH --distribution=block:block
-##SBATCH --time=04:00:00
+##SBATCH --time=02:00:00
 
 # module load YOUR_MPI    # if dsgd-bench was installed for the site's library
 

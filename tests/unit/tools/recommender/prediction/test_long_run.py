@@ -320,7 +320,7 @@ def test_the_factor_of_a_harsher_run_is_shown_only_as_a_bound(workers, is_bound)
     assert shown.count("\N{GREATER-THAN OR EQUAL TO}") == is_bound
 
 
-@pytest.mark.parametrize(("bandwidth", "verb"), [(1e10, "Try"), (1e9, "Use")])
+@pytest.mark.parametrize(("bandwidth", "verb"), [(3.5e9, "Try"), (1e9, "Use")])
 def test_a_plan_that_may_lose_is_only_to_be_tried(bandwidth, verb):
     model = {"parameters": "124M", "gradient_time": 0.25, "tokens": "2.5B"}
     forecast = only("kind=osgp", ranks=3, bandwidth=bandwidth, **model)
