@@ -29,6 +29,7 @@ PyTorch or a framework changes, and add no more.
   ``torch.distributed``, PMI and UCX.
 - ``frameworks/`` overrides private members of Trainer, Lightning and Accelerate. A
   major version other than Transformers 5 or Lightning 2 gets a warning.
+  ``offer/trainers.py`` also uses private members, but only during an offer.
 - A trial's ``trial/rank_meter.py`` reads TorchDynamo's counter of compiled graphs.
 - ``offer/`` reads the options of ``torch.compile`` from a compiled function's closure,
   and from a module's ``_compiled_call_impl``. It also reads the hooks of tensors and of

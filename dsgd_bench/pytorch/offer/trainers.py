@@ -20,8 +20,8 @@ from dsgd_bench.problems.pytorch.script_objects import lightning_module
 from dsgd_bench.problems.pytorch.task import logits_of
 from dsgd_bench.problems.pytorch.user_code import UserCode
 from dsgd_bench.problems.pytorch.workload import Workload
+from dsgd_bench.pytorch.offer import TrainerJob
 from dsgd_bench.pytorch.offer.step_summary import summarize
-from dsgd_bench.pytorch.offer.workload import TrainerJob
 
 TOLERANCES = {"float32": 0.001, "tf32": 0.01, "bfloat16": 0.03}
 """The relative difference between two gradients that counts as rounding."""
