@@ -6,13 +6,13 @@ import time
 from pathlib import Path
 
 import pytest
-from tests.support.processes.offers import offer_script
 
 from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.pytorch import Workload
 from tests.support import emulated_cuda
 from tests.support.paths import ROOT
 from tests.support.processes.user_scripts import run_torchrun
+from tests.support.workloads.offers import run_offer
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -162,12 +162,14 @@ Workload(torch.nn.Linear(3, 1), batches, loss=torch.nn.MSELoss()).offer()
 
 def test_a_used_up_stream_is_timed_and_a_later_failure_keeps_that(monkeypatch, capsys):
     monkeypatch.setattr(sys, "path", list(sys.path))
-    assert offer_script(ONE_PROCESS) == 0
+    script = Path("train.py").absolute()
+    script.write_text(ONE_PROCESS)
+    assert run_offer(script) == 0
     assert "on 1 CPU rank of 1 node" in capsys.readouterr().out
     offered = offered_cluster.read(FILE)
     assert not any(key.startswith(("network", "slowdown")) for key in offered.keys)
     monkeypatch.setattr("dsgd_bench.pytorch.offer.timing.measure", None)
-    assert offer_script(ONE_PROCESS) == 0
+    assert run_offer(script) == 0
     assert "The job was not timed" in capsys.readouterr().out
     assert offered_cluster.read(FILE) == offered
 
