@@ -72,7 +72,8 @@ def as_loader(workload: Workload, part: str = "train") -> Any:
 def iterate(source: Any) -> Iterator[Any]:
     """Yield the batches of an iterable, or of a function that returns one per call."""
     if isinstance(source, Iterable):
-        yield from source
+        for batch in source:  # noqa: UP028 (that would close the script's generator)
+            yield batch
         return
     while not isinstance(result := source(), Iterator):
         yield result

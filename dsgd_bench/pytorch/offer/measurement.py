@@ -6,12 +6,13 @@ No failure of it affects the saved job, or the exit status.
 import os
 import shlex
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import torch
 from torch import distributed
+from torch.utils.data import DataLoader
 
 from dsgd_bench.config.overrides import offered_cluster
 from dsgd_bench.host import environment
@@ -65,7 +66,9 @@ def measure_and_report(
     with watchdog.watching():
         try:
             _place(offered, meeting)
-            spare = saved.train if isinstance(saved.train, WholeBatches) else ()
+            spare: Iterable[Any] = ()
+            if isinstance(saved.train, WholeBatches):
+                spare = DataLoader(saved.train, collate_fn=WholeBatches.collate)
             timing.measure(LiveJob(offered, code), offered, spare, watchdog, times)
         except Exception as error:  # noqa: BLE001 (it runs the user's code)
             cause = loader.describe_exception(error.__cause__ or error)

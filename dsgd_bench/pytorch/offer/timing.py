@@ -6,7 +6,7 @@ for a while then slows both kinds, or shows in rounds that disagree.
 
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -68,7 +68,7 @@ class Timing:
 class _Loop:
     """The training loop of a script, with marks between the parts of each step."""
 
-    def __init__(self, job: LiveJob, workload: Workload, spare: Sequence[Any]) -> None:
+    def __init__(self, job: LiveJob, workload: Workload, spare: Iterable[Any]) -> None:
         self._job, self._clip = job, workload.clip
         source = as_loader(workload)
         self._batches = _repeat(source, spare)
@@ -134,7 +134,7 @@ class _Loop:
 def measure(
     job: LiveJob,
     workload: Workload,
-    spare: Sequence[Any],
+    spare: Iterable[Any],
     watchdog: Watchdog,
     timing: Timing,
 ) -> None:
@@ -187,13 +187,13 @@ def _extrapolate(together: Seconds, alone: Seconds, omitted: float) -> Round:
     return Round(together + added[slowest], alone + added)
 
 
-def _repeat(source: Any, spare: Sequence[Any]) -> Iterator[Any]:
+def _repeat(source: Any, spare: Iterable[Any]) -> Iterator[Any]:
     while True:
         is_used_up = True
         for batch in iterate(source):
             is_used_up = False
             yield batch
-        if is_used_up and (source is spare or not spare):
+        if is_used_up and source is spare:
             raise ValueError("the loader has no batches")
         if is_used_up:
             source = spare

@@ -174,6 +174,13 @@ def test_a_used_up_stream_is_timed_and_a_later_failure_keeps_that(monkeypatch, c
     assert offered_cluster.read(FILE) == offered
 
 
+def test_a_recording_leaves_the_scripts_generator_open_for_the_timing():
+    from dsgd_bench.pytorch.offer.live_job import iterate
+
+    batches = (number for number in range(3))
+    assert [next(iterate(batches)) for _ in range(2)] == [0, 1]
+
+
 def test_the_clock_stops_during_a_compilation():
     from dsgd_bench.pytorch.offer.watchdog import Watchdog
 
