@@ -91,8 +91,8 @@ def _format_row(config: ConfigSummary, column: Column) -> list[str]:
     condition = f" with {column.phrase}" if column.phrase else ""
     heading = f"Changes to your DDP script for {config.name} on {ranks}{condition}:"
     plain = training_factors.find_plain_ddp(column.verdict)
-    lines = format_comment(heading)
-    lines += training_code.format_code(config.group.first, plain and plain.trial)
+    code = training_code.format_code(config.group.first, plain.trial if plain else None)
+    lines = format_comment(heading) + code
     for sentence in training_factors.describe_factors(config, plain):
         lines += format_comment(sentence)
     return lines
