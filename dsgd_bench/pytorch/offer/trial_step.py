@@ -15,21 +15,23 @@ import msgspec
 import numpy as np
 import torch
 
-from dsgd_bench.arrays import get_device, to_host
+from dsgd_bench.arrays import HOST, get_device, to_host
 from dsgd_bench.host import environment
 from dsgd_bench.plugins import loader
 from dsgd_bench.problems.pytorch import batch_file
 from dsgd_bench.problems.pytorch.adapter import TorchProblem
+from dsgd_bench.problems.pytorch.datasets import DatasetSamples
 from dsgd_bench.problems.pytorch.denominators import uncompiled
 from dsgd_bench.problems.pytorch.loader_pool import Request
-from dsgd_bench.problems.pytorch.memory import is_out_of_memory
+from dsgd_bench.problems.pytorch.memory import TorchContext, is_out_of_memory
 from dsgd_bench.problems.pytorch.precision import find_frozen_weights
 from dsgd_bench.problems.pytorch.script_objects.data_loaders import (
     count_loaders,
     find_obstacle,
 )
+from dsgd_bench.problems.pytorch.task import ModulePlacement
 from dsgd_bench.problems.pytorch.workload import Workload
-from dsgd_bench.problems.pytorch.workload_loader import read_settings
+from dsgd_bench.problems.pytorch.workload_loader import build_workload, read_settings
 from dsgd_bench.problems.usage import Usage
 from dsgd_bench.pytorch.offer import OFFER_VARIABLE, live_job, step_summary
 from dsgd_bench.pytorch.offer.step_summary import Step, summarize, summarize_batch
@@ -181,9 +183,12 @@ def _observe(order: Order, precision: str) -> Observation:
     for part, numbers in indices.items():
         step_summary.seed_step()
         step[f"{part} batch"] = summarize_batch(getattr(task, part).batch(numbers))
-    if order.has_loaders:  # a loader process must be able to send a batch
-        with loader.running(name):
-            batch_file.write(task.train.serve(Request("train", tuple(spread)))).close()
+    if order.has_loaders:  # they load the job onto the host, and send its batches
+        workload, code = build_workload(name, {}, 0, order.dtype)
+        placement = ModulePlacement(TorchContext(HOST), getattr(torch, order.dtype))
+        samples = DatasetSamples(workload, "train", code, placement)
+        with code.project:
+            batch_file.write(samples.serve(Request("train", tuple(spread)))).close()
     problem.release_vectors()
     del out
     if recipe := problem.workload_settings.recipe:
