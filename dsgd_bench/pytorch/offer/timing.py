@@ -26,8 +26,8 @@ from dsgd_bench.pytorch.offer.watchdog import Watchdog
 PLANNED_SECONDS, PHASE_SECONDS = 18.0, 1.75
 """The time by which the last round should end, and the length of half a round."""
 
-MAX_ROUNDS, MIN_STEPS, MAX_STEPS = 5, 3, 12
-"""The most rounds, and the range of the timed steps in half a round."""
+MAX_ROUNDS, FIRST_STEPS, MAX_STEPS = 5, 3, 12
+"""The most rounds, and the most timed steps in half of the first and of a later one."""
 
 LINK_SECONDS, MIN_LINK_BYTES, MAX_LINK_BYTES = 0.5, 2**20, 2**28
 """The vector that times a link grows to the model's size, within these limits."""
@@ -101,9 +101,10 @@ class _Loop:
             if time.perf_counter() - start > patience:
                 break
 
-    def run(self, steps: int, passes: int, *, reduces: bool) -> Seconds:
-        """Return the seconds of each step's parts, after one step that fills queues."""
-        self._step(1, reduces=reduces)
+    def run(self, steps: int, passes: int, lead: int, *, reduces: bool) -> Seconds:
+        """Return the seconds of each step's parts, after `lead` steps of one pass."""
+        for _ in range(lead):
+            self._step(1, reduces=reduces)
         rows = []
         for marks in [self._step(passes, reduces=reduces) for _ in range(steps)]:
             spans = _measure_spans(marks)
@@ -149,20 +150,21 @@ def measure(
     if len(timing.hosts) > 1:
         loop.connect()
     # The first step compiles, and DDP rebuilds its buckets in the second.
-    loop.run(1, 1, reduces=True)
-    one_pass = max(_gather(loop.run(1, 1, reduces=False).sum()))
+    loop.run(1, 1, lead=1, reduces=True)
+    one_pass = max(_gather(loop.run(1, 1, lead=1, reduces=False).sum()))
     _time_links(timing, job.device)
 
     wanted, workers = workload.accumulation, max(_gather(loop.workers))
     passes = int(min(wanted, max(2, PHASE_SECONDS / one_pass)))
-    steps = int(np.clip(PHASE_SECONDS / (passes * one_pass), 1, MIN_STEPS))
+    steps = int(np.clip(PHASE_SECONDS / (passes * one_pass), 1, FIRST_STEPS))
     while len(timing.rounds) < MAX_ROUNDS:
-        if 0 < workers <= 2 * steps:  # they deliver their batches in bursts
-            steps += -steps % workers
+        # Workers deliver their batches in bursts, so only whole cycles are timed.
+        cycle = workers if 0 < workers <= 2 * steps else 1
+        steps += -steps % cycle
         start, compilations, phases = time.monotonic(), watchdog.compilations, []
         for reduces in True, False:
             loop.drain(patience=one_pass / 2)
-            phases.append(loop.run(steps, passes, reduces=reduces))
+            phases.append(loop.run(steps, passes, cycle, reduces=reduces))
         has_compiled = watchdog.compilations > compilations
         own = time.monotonic() - start, watchdog.seconds, has_compiled
         reports = _gather((*phases, own))
@@ -171,12 +173,10 @@ def measure(
         if has_compiled:
             continue
         timing.rounds.append(_extrapolate(together, alone, wanted / passes - 1))
-        step_seconds = seconds / 2 / (steps + 1)
-        affordable = int((PLANNED_SECONDS - elapsed) / 2 / step_seconds) - 1
-        if affordable < min(steps, MIN_STEPS):
+        if elapsed + seconds > PLANNED_SECONDS:
             break
-        suited = np.clip(PHASE_SECONDS / step_seconds, MIN_STEPS, MAX_STEPS)
-        steps = int(min(suited, affordable))
+        suited = int(2 * PHASE_SECONDS / seconds * (steps + cycle))
+        steps = max(steps, min(suited, MAX_STEPS))
 
 
 def _extrapolate(together: Seconds, alone: Seconds, omitted: float) -> Round:
