@@ -65,7 +65,7 @@ def _describe_buckets(run: RunMetrics, plain: TrialInfo | None) -> list[str]:
     if trial.cell.is_plain_ddp or not 0 < nbytes < min(limit, model_bytes):
         return []
     job = trial.cell.job
-    if job and job.messages == "16-bit" and _describe_widening(run):
+    if job and job.messages == "16-bit" and run.origin.widened_weights:
         nbytes /= 2  # DDP counts the bytes of the script's weights
     return [f"# Give DDP bucket_cap_mb={float(f'{nbytes / MIB:.3g}'):g}."]
 

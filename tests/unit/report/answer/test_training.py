@@ -239,7 +239,7 @@ def test_only_smaller_buckets_than_those_of_the_users_ddp_are_printed(
 
     def print_caps(run):
         traffic = replace(run.traffic, model_bytes=megabytes * 2**20)
-        origin = structs.replace(run.origin, workload_caveats=["call model.float()"])
+        origin = structs.replace(run.origin, widened_weights="all")
         run = replace(run, traffic=traffic, origin=origin)
         code = "\n".join(training_code.format_code(run, plain.trial))
         return re.findall(r"# Give DDP bucket_cap_mb=(.*)\.", code)
