@@ -26,6 +26,7 @@ ALLOWED = {
     "cli/dispatch.py": {"stdout"},
     # flushes both streams before a forced exit
     "fabric/mpi/fabric.py": STREAMS,
+    "pytorch/offer/saving.py": STREAMS,
     # flushes what user code has printed, so that forked loaders do not repeat it
     "problems/pytorch/loader_process.py": {"stdout"},
     # flushes both streams, so that the forked rank does not repeat their output

@@ -79,7 +79,9 @@ def list_user_modules(folder: Path) -> list[ModuleType]:
     for name, module in list(sys.modules.items()):
         members = getattr(module, "__dict__", {})
         file = members.get("__file__")
-        is_named = isinstance(module, ModuleType) and members.get("__name__") == name
+        is_named = (
+            issubclass(type(module), ModuleType) and members.get("__name__") == name
+        )
         if not is_named or name.startswith("__") or not isinstance(file, str):
             continue
         if Path(file).is_file() and dependencies.is_user_file(file, script):

@@ -48,7 +48,7 @@ class LiveJob:
     def add_gradient(self, batch: Batch, passes: int = 1) -> torch.Tensor:
         """Take one of a step's forward and backward `passes`, and return its loss."""
         loss = self.task.loss(self.task.forward(batch), batch)
-        (loss / passes).backward()  # type: ignore[no-untyped-call]
+        (loss / passes).backward()
         return loss
 
     def update(self, clip: float | None = None) -> None:

@@ -56,7 +56,7 @@ class Meeting:
                 starts = range(0, len(message) + CHUNK_BYTES, CHUNK_BYTES)
                 for number, start in enumerate(starts):  # the last part is empty
                     key = f"dsgd_offer/{topic}/{self.rank}/{number}"
-                    self.store.set(key, message[start : start + CHUNK_BYTES])  # type: ignore[arg-type]
+                    self.store.set(key, message[start : start + CHUNK_BYTES])
             senders = range(self.size) if to_all or not self.rank else [self.rank]
             return [
                 message if rank == self.rank else self._receive(topic, rank, seconds)
@@ -76,7 +76,7 @@ class Meeting:
             self.store.add(ARRIVALS, 1)
             if self.rank:
                 self.store.wait([DECISION], timedelta(days=1))  # rank 0 is saving
-                return self.store.get(DECISION).decode()
+                return str(self.store.get(DECISION).decode())
         except (RuntimeError, ValueError):
             return "offer() was called before init_process_group"
         end, obstacle = time.monotonic() + LATE_SECONDS, ""
@@ -123,4 +123,4 @@ def leave_process_group() -> None:
 
 
 def _has_group() -> bool:
-    return distributed.is_available() and distributed.is_initialized()
+    return bool(distributed.is_available() and distributed.is_initialized())

@@ -35,7 +35,7 @@ def read(model: torch.nn.Module) -> dict[str, Any]:
         messages=classify_messages(model),
         bucket_lengths=find_bucket_lengths(model),
         autotunes=torch.backends.cudnn.benchmark,
-        uses_gpu=torch.cuda.is_initialized(),  # type: ignore[no-untyped-call]
+        uses_gpu=torch.cuda.is_initialized(),
     )
     return {
         "compiled": compiled,
@@ -87,7 +87,7 @@ def _is_channels_last(layer: torch.nn.Module) -> bool:
     if weight is None or weight.ndim not in CHANNELS_LAST:
         return False
     # With one channel or one pixel, a weight counts as contiguous in both layouts.
-    return weight.stride(1) == 1 and weight.stride(-1) == weight.shape[1]
+    return bool(weight.stride(1) == 1 and weight.stride(-1) == weight.shape[1])
 
 
 def _convert_to_channels_last(_layer: Any, inputs: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -132,7 +132,7 @@ def observe(offered: Workload, saved: Workload, source: Path) -> Observation:
             check=False,
         )
     if process.returncode not in (0, -signal.SIGPROF) or not result.exists():
-        lines = log.read_text(errors="replace").strip().splitlines()
+        lines = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()
         failure = f"its process ends with status {process.returncode}"
         return Observation(failure=" after ".join([failure, *map(repr, lines[-1:])]))
     seen = Observation(**torch.load(result, weights_only=True))
