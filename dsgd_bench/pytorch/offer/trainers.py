@@ -172,7 +172,7 @@ def _read_transformers(
 
 
 def _compute_first_gradient(trainer: Any) -> tuple[list[Any], list[Any]]:
-    """Train until the first update; return its batches, and the buffers before it."""
+    """Train until the first update; return its batches with losses, and old buffers."""
     from transformers import TrainerCallback
 
     batches: list[Any] = []
@@ -182,9 +182,10 @@ def _compute_first_gradient(trainer: Any) -> tuple[list[Any], list[Any]]:
     def take_seeded_pass(model: Any, inputs: Any, *others: Any) -> Any:
         if not batches:
             buffers.extend((buffer, buffer.clone()) for buffer in model.buffers())
-        batches.append(trainer._prepare_inputs(dict(inputs)))
+        batch = trainer._prepare_inputs(dict(inputs))
         torch.manual_seed(len(batches))
-        return training_step(model, inputs, *others)
+        batches.append((batch, loss := training_step(model, inputs, *others)))
+        return loss
 
     def stop(*_: Any, **__: Any) -> None:
         raise _FirstStepError
@@ -210,9 +211,10 @@ def _match_gradient(trainer: Any, batches: list[Any], loss: Any, limit: float) -
         gradients = [p.grad for p in trainer.model.parameters() if p.grad is not None]
         return torch.cat(summarize(gradients))
 
-    def repeat() -> torch.Tensor:
+    def repeat() -> tuple[torch.Tensor, float]:
         trainer.model.zero_grad()
-        for seed, batch in enumerate(batches, start=1):
+        total = 0.0
+        for seed, (batch, _) in enumerate(batches):
             torch.manual_seed(seed)
             output = trainer.model_wrapped(**batch)
             if loss:
@@ -220,7 +222,8 @@ def _match_gradient(trainer: Any, batches: list[Any], loss: Any, limit: float) -
             else:
                 value = output["loss" if isinstance(output, dict) else 0]
             (value / len(batches)).backward()
-        return collect()
+            total += value.item() / len(batches)
+        return collect(), total
 
     def scale(_model: Any, _inputs: Any, output: Any) -> None:
         if not torch.is_tensor(output):
@@ -228,7 +231,7 @@ def _match_gradient(trainer: Any, batches: list[Any], loss: Any, limit: float) -
         if output.requires_grad:
             output.register_hook(lambda gradient: factor * gradient)
 
-    wanted, found = collect(), repeat()
+    wanted, (found, total) = collect(), repeat()
     # Trainer sums over batches and ranks if a model ignores num_items_in_batch, and
     # it counts one label too many in each sequence of some language models.
     factor = float(Fraction(float(wanted.norm() / found.norm())).limit_denominator(999))
@@ -236,5 +239,7 @@ def _match_gradient(trainer: Any, batches: list[Any], loss: Any, limit: float) -
         factor = round(factor)
     if factor != 1:
         trainer.model.register_forward_hook(scale)
-        found = repeat()
-    return float((wanted - found).norm() / wanted.norm())
+        found, _ = repeat()
+    # The losses must confirm the factor, since label smoothing first looks like one.
+    ratio = sum(float(own) for _, own in batches) / (factor * total)
+    return max(float((wanted - found).norm() / wanted.norm()), abs(ratio - 1))
