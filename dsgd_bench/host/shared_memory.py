@@ -18,7 +18,6 @@ import atexit
 import json
 import math
 import os
-import re
 import shutil
 import tempfile
 import time
@@ -128,13 +127,6 @@ def shortage_message(needed: int, free: int, folder: Path = SHM) -> str:
         f"{free / MIB:.1f} MiB free: enlarge it (docker run --shm-size, mount -o "
         "remount,size=), or remove the files that killed jobs left there"
     )
-
-
-def is_still_short(message: str) -> bool:
-    """Return whether a text has a `shortage_message` that holds on this host now."""
-    needed = re.search(r"need about (\d{1,12}) MiB of shared memory", message)
-    free = free_bytes()
-    return needed is not None and free is not None and free < int(needed[1]) * MIB
 
 
 def register_rank(folder: Path = SHM) -> None:

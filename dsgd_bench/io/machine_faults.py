@@ -1,14 +1,18 @@
 """Faults of the machine among the reasons of failed trials, and their remedies.
 
-They are recognized by their text, because many come from libraries and launchers.
+A reason is stored as text, which often comes from a library or a launcher.
+`read_failure` converts that text to values, and no other module interprets it.
 """
 
 import platform
 import re
 from typing import NamedTuple
 
+from dsgd_bench import errors
+
 OUT_OF_MEMORY = "out of memory"
 WRONG_DATA = "MPI delivered wrong data"
+LAUNCHER_MISMATCH = "the launcher does not match the MPI"
 
 MEMORY_PATTERN = (
     rf"{OUT_OF_MEMORY}|oom.kill|MemoryError|Cannot allocate memory|page-lock "
@@ -19,11 +23,38 @@ class MachineFault(NamedTuple):
     """A cause of failures that a repair of the machine removes.
 
     One that `is_selective` may spare algorithms that need less of the machine.
+    `pattern` matches anywhere in a reason. `own_pattern` matches the messages of this
+    package, and so does not apply to a quoted exception of the user's code.
     """
 
-    pattern: str
-    remedy: str
+    pattern: str = ""
+    remedy: str = ""
     is_selective: bool = True
+    own_pattern: str = ""
+
+
+class Failure(NamedTuple):
+    """The facts in the reason of a failed trial.
+
+    Attributes
+    ----------
+    is_installation_fault : bool
+        Whether MPI or CuPy is unusable.
+    cannot_start : bool
+        Whether the ranks cannot start, although those of other hosts or sizes may.
+    shared_bytes : int
+        The shared memory that the trial needed, if too little was free; otherwise 0.
+    """
+
+    fault: MachineFault | None
+    lacked_memory: bool
+    is_installation_fault: bool
+    has_wrong_data: bool
+    cannot_start: bool
+    shared_bytes: int
+
+
+_QUOTED_EXCEPTION = re.compile(r"\b(?:raised |fail(?:s|ed) with |fails .*?\()([\w.]+):")
 
 
 GPU_SOFTWARE_PATTERN = (
@@ -36,23 +67,24 @@ MPI_SOFTWARE_PATTERN = (
 
 FAULTS = (
     MachineFault(
-        MPI_SOFTWARE_PATTERN,
-        "repair the MPI installation (see dsgd-bench doctor)",
+        own_pattern=MPI_SOFTWARE_PATTERN,
+        remedy="repair the MPI installation (see dsgd-bench doctor)",
         is_selective=False,
     ),
     MachineFault(
-        "in the test of GPU-aware MPI",
-        "repair the MPI library's GPU support, or leave gpu.transport at 'auto'",
+        own_pattern="in the test of GPU-aware MPI",
+        remedy="repair the MPI library's GPU support, or leave gpu.transport at 'auto'",
         is_selective=False,
     ),
     MachineFault(
-        WRONG_DATA,
-        "export UCX_MEM_EVENTS=n, or use another MPI library",
+        own_pattern=WRONG_DATA,
+        remedy="export UCX_MEM_EVENTS=n, or use another MPI library",
         is_selective=False,
     ),
     MachineFault(
-        r"of shared memory, but|space for /dev/shm|allocate shared memory|Bus error",
+        r"space for /dev/shm|allocate shared memory|Bus error",
         "enlarge /dev/shm, or use fewer ranks per node",
+        own_pattern="of shared memory, but",
     ),
     MachineFault(r"Too many open files", "raise the limit on open files (ulimit -n)"),
     MachineFault(r"max locked memory", "raise the limit on locked memory (ulimit -l)"),
@@ -62,14 +94,16 @@ FAULTS = (
         r"uncorrectable (ECC|NVLink)", "have the GPU repaired, or exclude the host"
     ),
     MachineFault(
-        r"free some space|Disk quota exceeded|Read-only file system|Stale file handle",
+        r"Disk quota exceeded|Read-only file system|Stale file handle",
         "make sure that the results folder is writable and has free space",
         is_selective=False,
+        own_pattern="free some space",
     ),
     MachineFault(r"No space left on device", "free space on the full file system"),
     MachineFault(
-        GPU_SOFTWARE_PATTERN,
-        "repair that host's GPU software (see dsgd-bench doctor), or exclude the host",
+        own_pattern=GPU_SOFTWARE_PATTERN,
+        remedy="repair that host's GPU software (see dsgd-bench doctor), or exclude "
+        "the host",
         is_selective=False,
     ),
     MachineFault(
@@ -89,26 +123,34 @@ FAULTS = (
 """The first fault whose pattern occurs in a reason applies."""
 
 
-def find_fault(reason: str) -> MachineFault | None:
-    """Return the fault of the machine that a failure reason shows, if any."""
-    found = (x for x in FAULTS if re.search(x.pattern, reason, re.IGNORECASE))
-    return next(found, None)
+def read_failure(reason: str) -> Failure:
+    """Return the facts that a failure reason shows."""
+    own = reason
+    for quoted in _QUOTED_EXCEPTION.finditer(reason):
+        if not hasattr(errors, quoted[1]):
+            own = reason[: quoted.start(1)]
+            break
 
+    def occurs(pattern: str, text: str = own) -> bool:
+        return bool(pattern and re.search(pattern, text, re.IGNORECASE))
 
-def lacked_memory(reason: str) -> bool:
-    """Return whether a failure reason shows that the memory did not suffice."""
-    return bool(re.search(MEMORY_PATTERN, reason, re.IGNORECASE))
+    faults = (x for x in FAULTS if occurs(x.own_pattern) or occurs(x.pattern, reason))
+    needed = re.search(r"need about (\d{1,12}) MiB of shared memory", own)
+    return Failure(
+        fault=next(faults, None),
+        lacked_memory=occurs(MEMORY_PATTERN, reason),
+        is_installation_fault=occurs(f"{MPI_SOFTWARE_PATTERN}|CuPy cannot be imported"),
+        has_wrong_data=occurs(WRONG_DATA),
+        cannot_start=occurs(f"{GPU_SOFTWARE_PATTERN}|{LAUNCHER_MISMATCH}"),
+        shared_bytes=int(needed[1]) * 2**20 if needed else 0,
+    )
 
 
 def with_host(reason: str) -> str:
     """Return a reason with the name of this host, if the machine is at fault."""
-    if WRONG_DATA in reason:  # it names the affected hosts, which may be others
+    failure = read_failure(reason)
+    if failure.has_wrong_data:  # it names the affected hosts, which may be others
         return reason
     if re.match(r"on \S+, ", reason):  # another rank has named its host
         return reason
-    return f"on {platform.node()}, {reason}" if find_fault(reason) else reason
-
-
-def is_installation_fault(reason: str) -> bool:
-    """Return whether a failure reason shows that MPI or CuPy is unusable."""
-    return bool(re.search(f"{MPI_SOFTWARE_PATTERN}|CuPy cannot be imported", reason))
+    return f"on {platform.node()}, {reason}" if failure.fault else reason

@@ -26,8 +26,8 @@ READY, OMITTED, ERROR, STOPPED = "READY", "OMITTED", "ERROR", "STOPPED"
 INTERRUPTED = "interrupted"
 """First word of the reason in `ERROR` if a signal has ended the command."""
 
-NOT_RUN = "not run"
-"""First words of the reason in `ERROR` if another trial of the same form has failed."""
+NOT_RUN = "not run, because another trial of this form has failed"
+"""The stored reason in `ERROR` that marks a trial as left out; do not reword it."""
 
 KILLS = ".kills"
 """File with the number of earlier runs in a row that ended without any marker file."""

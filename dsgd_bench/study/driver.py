@@ -421,12 +421,13 @@ def _read_larger_runs(folders: Sequence[TrialFolder]) -> dict[str, str]:
     return {folder.name: folder.reason for folder in folders if folder.has_failed}
 
 
-def _may_leave_out(trial: Trial, failure: str) -> bool:
+def _may_leave_out(trial: Trial, reason: str) -> bool:
     """Return whether a failure could be that of a rival, or of too large a form."""
-    if machine_faults.lacked_memory(failure):
+    failure = machine_faults.read_failure(reason)
+    if failure.lacked_memory:
         return True
     is_rival = not ALGORITHMS[trial.algorithm.kind].is_all_reduce
-    return is_rival and not machine_faults.find_fault(failure)
+    return is_rival and not failure.fault
 
 
 def _read(
@@ -439,7 +440,7 @@ def _read(
         except TraceError as error:
             move_aside(folder, has_ended)
             raise FailedRunError(str(error)) from None
-    lacked_memory = machine_faults.lacked_memory(failure)
+    lacked_memory = machine_faults.read_failure(failure).lacked_memory
     may_go_on = _may_leave_out(trial, failure)
     failure = f"the run in {purpose}/{folder.name} failed: {failure}"
     if not (may_go_on and folder.has_failed):  # a full disk may lack even the error

@@ -29,7 +29,7 @@ from dsgd_bench.config.standard.benchmark_forms import is_pilot
 from dsgd_bench.errors import ConfigError, LaunchError, TraceError
 from dsgd_bench.host import shared_memory
 from dsgd_bench.io import input_files, printing
-from dsgd_bench.io.machine_faults import WRONG_DATA, is_installation_fault
+from dsgd_bench.io.machine_faults import read_failure
 from dsgd_bench.io.trial_folder import NOT_RUN, TrialFolder
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.machine import Machine
@@ -373,13 +373,14 @@ def _process_trial(
 
 def _end_if_all_would_fail(trial: Trial, reason: str, outcome: StudyOutcome) -> None:
     """Raise a `LaunchError` if the other trials would fail for the same `reason`."""
-    if is_installation_fault(reason):
+    failure = read_failure(reason)
+    if failure.is_installation_fault:
         with suppress(OSError):  # the trial has not begun, so it has not failed
             outcome.places.of(trial).error.unlink()
         raise LaunchError(reason)
-    if WRONG_DATA in reason:
+    if failure.has_wrong_data:
         raise LaunchError(reason)
-    cannot_start = not outcome.finished and requirements.START_FAULTS.search(reason)
+    cannot_start = not outcome.finished and failure.cannot_start
     if cannot_start and any(other != trial for other in outcome.countdown.left):
         raise LaunchError(reason)
 
@@ -422,7 +423,7 @@ def decide(
     if outcome.is_settled(job.trial):
         return Decision.ALREADY_FINISHED
     failure, pilot = outcome.failed_forms.find_failure(job.trial), outcome.pilot
-    is_left_out = folder.reason.startswith(NOT_RUN)
+    is_left_out = folder.reason == NOT_RUN
     if folder.has_failed_since(outcome.since) and (failure or not is_left_out):
         return Decision.ALREADY_FAILED  # even if its dead ranks have left a lease
     if failure or not acquired:

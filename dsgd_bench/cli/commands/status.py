@@ -112,7 +112,7 @@ def _format_failures(status: StatusSummary) -> list[str]:
     lines = [
         f"{status.trials[name][0]} ({name}) failed: {reason}"
         for name, reason in status.reasons.items()
-        if not reason.startswith(NOT_RUN)
+        if reason != NOT_RUN
     ]
     if count := len(status.reasons) - len(lines):
         lines.append(f"further trials of the failed forms, which were not run: {count}")

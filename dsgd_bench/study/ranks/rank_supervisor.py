@@ -91,7 +91,7 @@ def print_continuation(cause: str) -> None:
     if not (trial := _read_current_trial()):
         return
     repair, effect = "", "continues past the failed algorithm"
-    if fault := machine_faults.find_fault(cause):
+    if fault := machine_faults.read_failure(cause).fault:
         repair, effect = f"{fault.remedy}, then ", "runs the missing ones"
     printing.print_stderr(
         f"dsgd-bench: {trial.description} has failed, which ends this MPI job; "

@@ -3,7 +3,6 @@
 The ranks decide, because their environment may differ from the launching process's.
 """
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 
@@ -14,11 +13,6 @@ from dsgd_bench.host import packages
 from dsgd_bench.io import machine_faults, printing
 from dsgd_bench.spec.job import Job
 from dsgd_bench.spec.trial import Trial
-
-START_FAULTS = re.compile(
-    rf"{machine_faults.GPU_SOFTWARE_PATTERN}|the launcher does not match the MPI"
-)
-"""Faults that may spare trials on other hosts, or with a single rank."""
 
 
 def check_mpi4py() -> None:

@@ -57,8 +57,7 @@ class FailedForms:
         failures = (
             folder
             for folder in self._folders.get(identify_form(trial), ())
-            if folder.has_failed_since(self._since)
-            and not folder.reason.startswith(NOT_RUN)
+            if folder.has_failed_since(self._since) and folder.reason != NOT_RUN
         )
         return min(failures, key=lambda folder: folder.is_settled, default=None)
 
@@ -77,7 +76,7 @@ def describe_left_out(failure: TrialFolder | None) -> str:
     """
     if failure and failure.is_settled:
         return f"after the end of trial {failure.name}, {failure.reason}"
-    return f"{NOT_RUN}, because another trial of this form has failed"
+    return NOT_RUN
 
 
 def count_kills(folder: TrialFolder) -> int:
@@ -112,10 +111,11 @@ def find_machine_fault(
     folder: TrialFolder, before: float
 ) -> machine_faults.MachineFault | None:
     """Return the fault that ended a trial before a time, unless it evidently lasts."""
-    is_earlier = folder.has_failed and not folder.has_failed_since(before)
-    if not is_earlier or shared_memory.is_still_short(folder.reason):
+    if not folder.has_failed or folder.has_failed_since(before):
         return None
-    return machine_faults.find_fault(folder.reason)
+    failure = machine_faults.read_failure(folder.reason)
+    free = shared_memory.free_bytes()
+    return None if free is not None and free < failure.shared_bytes else failure.fault
 
 
 def excuse(folder: TrialFolder) -> None:

@@ -87,10 +87,10 @@ def read_progress(
 def _read_stored(trial: Trial, folder: TrialFolder, purpose: Purpose) -> Run | None:
     """Return a run or its failure; None if it has yet to run, or to run again."""
     if folder.has_failed:
-        lacked_memory = machine_faults.lacked_memory(folder.reason)
-        if machine_faults.find_fault(folder.reason) and not lacked_memory:
+        failure = machine_faults.read_failure(folder.reason)
+        if failure.fault and not failure.lacked_memory:
             return None
-        return Run(failure=folder.reason, lacked_memory=lacked_memory)
+        return Run(failure=folder.reason, lacked_memory=failure.lacked_memory)
     try:
         return read_run(trial, folder, purpose) if folder.ready.exists() else None
     except TraceError:

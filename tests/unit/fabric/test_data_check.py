@@ -6,7 +6,7 @@ from dsgd_bench.errors import FabricError
 from dsgd_bench.fabric.data_check import check_transfers
 from dsgd_bench.fabric.virtual.fabric import World
 from dsgd_bench.fabric.virtual.strict_window import StrictWindow
-from dsgd_bench.io.machine_faults import find_fault, with_host
+from dsgd_bench.io.machine_faults import read_failure, with_host
 
 
 def check(nodes):
@@ -45,5 +45,5 @@ def test_wrong_data_from_one_rank_fails_on_all(damage, monkeypatch):
     (message,) = set(check("aab"))
     assert "test reads on host b," in message
     assert "export UCX_MEM_EVENTS=n" in message
-    assert "UCX_MEM_EVENTS=n" in find_fault(message).remedy
+    assert "UCX_MEM_EVENTS=n" in read_failure(message).fault.remedy
     assert with_host(message) == message

@@ -9,7 +9,7 @@ from dsgd_bench.algorithms import BASELINE
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.host.mpi_bugs import identify_library
-from dsgd_bench.io.machine_faults import find_fault
+from dsgd_bench.io.machine_faults import read_failure
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.io.trial_folder import NOT_RUN
 from dsgd_bench.report.conditions import name_size
@@ -59,11 +59,11 @@ def describe_failures(grid: ResultGrid, runs: Sequence[RunMetrics]) -> Iterator[
         forms = sorted({entry.form.name for _, entry in failed[row]})
         title = row if forms == [row] else f"{row} ({'; '.join(forms)})"
         crashes = [run for _, entry in failed[row] for run in _list_crashes(entry)]
-        first = min(crashes, key=lambda run: run.reason.startswith(NOT_RUN))
+        first = min(crashes, key=lambda run: run.reason == NOT_RUN)
         cause = first.reason.partition("\n")[0].rstrip(".")
         setting = suggest_setting(first.trial.algorithm, cause, runs)
         advice = f"Try {setting}. {RETRY}" if row == rows[-1] else f"Try {setting}."
-        if fault := find_fault(cause):
+        if fault := read_failure(cause).fault:
             advice = f"The machine is at fault: {fault.remedy}, and repeat the command."
         yield (
             f"{title} failed on {_name_sizes(sizes, grid)}, in {first.trial.id}/:"

@@ -6,6 +6,7 @@ import pytest
 
 from dsgd_bench.analysis.metrics.run_environment import RunEnvironment
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
+from dsgd_bench.io.trial_folder import NOT_RUN
 from dsgd_bench.tools.standard.report.failed_rows import suggest_setting
 from tests.support.runs.marked_runs import (
     SLOWDOWNS,
@@ -53,7 +54,7 @@ def test_the_other_rows_are_ranked_as_if_the_failed_one_were_absent(failed, fini
 def test_a_row_keeps_its_other_form():
     faster = [marked_runs("osgp", [5000] * 3, condition=x) for x in SLOWDOWNS.values()]
     pilot, first, *rest = (run for runs in faster for run in runs)
-    lost = [crash(run, "not run") for run in rest]
+    lost = [crash(run, NOT_RUN) for run in rest]
     text, winners = answer(typical_runs([4]), [pilot, *lost, crash(first)])
     assert winners == answer(typical_runs([4]))[1]
     assert "The ranking lacks" not in text
