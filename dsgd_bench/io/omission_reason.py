@@ -1,7 +1,8 @@
 """The reason why a benchmark has omitted a trial: a sentence, and its data.
 
 It is stored as the sentence and a line of JSON. Releases up to 0.6.0 stored only the
-sentence, from which the data are then recovered.
+sentence, from which the data are then recovered. The kinds of the cause ``pilot`` are
+stored only as the sentences at the end of this module, which must not be reworded.
 """
 
 import re
@@ -56,6 +57,21 @@ class OmissionReason(str):
     def detail(self) -> str:
         """The sentence without its cause."""
         return self.partition(": ")[2]
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether another form of the trial's row trains in its place."""
+        return self == IDLE_LINKS or self.has_faster_form
+
+    @property
+    def has_faster_form(self) -> bool:
+        """Whether the trial has lost to its row's other group size."""
+        return self.cause == "pilot" and self.endswith(CLEARLY_FASTER)
+
+    @property
+    def predicts_miss(self) -> bool:
+        """Whether the trial is not expected to reach the target."""
+        return self.detail.startswith(NO_PREDICTION)
 
     def reword(self, sentence: str) -> Self:
         """Return the same data with another sentence."""

@@ -281,7 +281,7 @@ def _with_measured_links(
 
 def _is_required(trial: Trial, experiment: Experiment) -> bool:
     """Return whether a row was asked for, or its time cannot be predicted."""
-    names = {trial.algorithm.kind, trial.cell.row.partition(", ")[0]}
+    names = {trial.algorithm.kind, trial.cell.row_kind}
     has_known_steps = trial.slowdown.kind in MODELED_SLOWDOWNS
     has_known_steps &= not trial.failures.is_active
     has_known_samples = trial.problem.shards == ShardsSpec()

@@ -64,7 +64,7 @@ class Expansion:
 def list_subjects(trial: Trial) -> list[Subject]:
     """Return the values that take effect in a trial."""
     kind, links = trial.algorithm.kind, trial.slowdown.links
-    kinds = [kind, trial.cell.row.partition(", ")[0]]
+    kinds = [kind, trial.cell.row_kind]
     if kind in list(ALGORITHMS):  # a lookup could load a plug-in
         kinds.append(ALGORITHMS[kind].form_of)
     subjects = [Subject("algorithm", name) for name in kinds if name]

@@ -97,7 +97,9 @@ def _advise_on_misses(missed: Sequence[ConfigSummary]) -> str:
     )
     runs = [run for config in missed for run in config.group.runs]
     losses = [run.quality.loss or inf for run in runs]
-    is_loss = all((run.trial.target or "").startswith("loss") for run in runs)
+    is_loss = all(
+        run.trial.factors.get("measure.target.loss") is not None for run in runs
+    )
     if not (is_loss and all(0 < loss < inf for loss in losses)):
         return f"{advice}, or set an easier target."
     rounding = decimal.Context(2, decimal.ROUND_CEILING)

@@ -7,13 +7,7 @@ from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.decision.doubts import share_condition
 from dsgd_bench.analysis.display_names import Entry, name_groups, name_rows
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.io.omission_reason import (
-    CLEARLY_FASTER,
-    FAILURE_CAUSE,
-    IDLE_LINKS,
-    NO_PREDICTION,
-    OmissionReason,
-)
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
 from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.spec.trial import Trial
 
@@ -28,7 +22,7 @@ def explain_brackets(cells: Sequence[tuple[OmittedForm, Column]]) -> str:
         "Brackets mark skipped algorithms, whose speed and usual need for samples"
         " predict that they lose"
     )
-    if any(form.reason.detail.startswith(NO_PREDICTION) for form, _ in cells):
+    if any(form.reason.predicts_miss for form, _ in cells):
         text += ", or do not predict that they reach the target"
     text += (
         ". Instead of a time, they show the predicted samples per second, with the best"
@@ -46,9 +40,8 @@ def list_untrained_rows(
     rows = []
     for trial, text in omitted:
         reason = OmissionReason.read(text)
-        is_replaced = reason == IDLE_LINKS or reason.endswith(CLEARLY_FASTER)
         if not trial.repeat and (
-            trial.contends or (trial.cell.role and not is_replaced)
+            trial.contends or (trial.cell.role and not reason.is_replaced)
         ):
             rows.append((trial, reason))
     return rows

@@ -20,7 +20,7 @@ def describe_omitted(omitted: Sequence[tuple[Trial, str]]) -> list[dict[str, Any
                 "ranks": trial.mpi_ranks,
                 "ranks_per_worker": trial.ranks_per_worker,
                 "condition": trial.cell.condition or NO_SLOWDOWN,
-                "row": name_kind(trial.cell.row.partition(", ")[0]),
+                "row": name_kind(trial.cell.row_kind),
                 "form": naming.algorithm_label(trial),
                 "predicted_samples_per_second": read_throughput(trial),
                 "reason": reason.detail,

@@ -155,7 +155,7 @@ def pairing_matters(configs: Sequence[ConfigSummary]) -> bool:
 
 def brief_notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[str]:
     """Return the notes on intervals and question marks for the short report's table."""
-    if not any("?" in cell for row in table.cells for cell in row[1:]):
+    if "?" not in _join_values(table):
         return _interval_notes(table)
     note = "?: not statistically significant"
     if repeats := _more_repeats(configs):
@@ -163,9 +163,15 @@ def brief_notes(table: ReportTable, configs: Sequence[ConfigSummary]) -> list[st
     return [*_interval_notes(table), f"{note}."]
 
 
+def _join_values(table: ReportTable) -> str:
+    """Return the cells without the labels, which may contain a user's text."""
+    indices = [index for index, column in enumerate(table.columns) if not column.left]
+    return " ".join(row[index] for row in table.cells for index in indices)
+
+
 def _interval_notes(table: ReportTable) -> list[str]:
     """Return the meaning of the brackets that occur in a table."""
-    text = " ".join(cell for row in table.cells for cell in row)
+    text = _join_values(table)
     sentences = []
     if "[" in text:
         sentences.append("[low, high]: 95 % confidence interval.")

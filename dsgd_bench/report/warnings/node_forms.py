@@ -7,7 +7,7 @@ from dsgd_bench.analysis.diagnosis.rings import read_hosts
 from dsgd_bench.analysis.display_names import name_kind
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
 from dsgd_bench.config.cells.node_forms import NAME
-from dsgd_bench.io.omission_reason import CLEARLY_FASTER, OmissionReason
+from dsgd_bench.io.omission_reason import OmissionReason
 from dsgd_bench.io.phrases import join_names
 from dsgd_bench.report.collect import CollectedTrials
 
@@ -47,9 +47,9 @@ def check_omitted_forms(collected: CollectedTrials) -> Iterator[str]:
     sizes = {run.trial.ranks for run in collected.rows}
     for is_per_node, form in (True, NAME), (False, "a worker per rank"):
         names = {
-            name_kind(trial.cell.row.partition(", ")[0])
+            name_kind(trial.cell.row_kind)
             for trial, reason in collected.omitted
-            if OmissionReason.read(reason).endswith(CLEARLY_FASTER)
+            if OmissionReason.read(reason).has_faster_form
             and trial.mpi_ranks in sizes
             and trial.cell.is_per_node == is_per_node
         }

@@ -1,7 +1,9 @@
 """The main results table of a study."""
 
+from dataclasses import replace
+
 from dsgd_bench.report.tables import results
-from dsgd_bench.report.tables.numbers import TIMES
+from dsgd_bench.report.tables.numbers import DASH, TIMES
 from tests.support.runs.report_pages import make_study
 from tests.support.runs.report_verdicts import make_runs
 
@@ -30,3 +32,10 @@ def test_straggler_adds_the_measured_slowdown():
 def test_reached_column_counts_crashes():
     cells = cells_by_header(make_runs("allreduce", 1.0, "crashed"))
     assert cells["reached", "runs"] == ["1/2, 1 crashed"]
+
+
+def test_marks_in_a_users_label_have_no_legend():
+    (run,) = make_runs("sgp", 1.0)
+    run = replace(run, trial=replace(run.trial, label=f"sgp, racks [1{DASH}4]?"))
+    configs = make_study([run]).configs
+    assert results.brief_notes(results.results_table(configs), configs) == []

@@ -25,6 +25,7 @@ from tests.support.runs.report_studies import (
     warning_kinds,
     warning_text,
 )
+from tests.support.runs.report_verdicts import make_runs
 
 
 @pytest.mark.parametrize(
@@ -348,3 +349,10 @@ def test_a_warning_names_large_messages_as_the_table_does(tmp_path):
     assert "large messages of 2.56M parameters, DASGD" in warning_text(result)
     names = set(map(name_condition, result.studies[0].configs))
     assert "large messages of 2.56M parameters, no slowdown" in names
+
+
+def test_a_users_setting_is_not_taken_for_an_earlier_rule():
+    (run,) = make_runs("allreduce", 1.0)
+    trial = dataclasses.replace(run.trial, label="allreduce, rule of thumb")
+    context = SimpleNamespace(runs=[dataclasses.replace(run, trial=trial)])
+    assert not list(warnings.check_earlier_rule(context))
