@@ -36,14 +36,8 @@ class MachineFault(NamedTuple):
 class Failure(NamedTuple):
     """The facts in the reason of a failed trial.
 
-    Attributes
-    ----------
-    is_installation_fault : bool
-        Whether MPI or CuPy is unusable.
-    cannot_start : bool
-        Whether the ranks cannot start, although those of other hosts or sizes may.
-    shared_bytes : int
-        The shared memory that the trial needed, if too little was free; otherwise 0.
+    An installation fault makes MPI or CuPy unusable. If the ranks `cannot_start`, those
+    of other hosts or sizes may. `shared_bytes` is 0 unless shared memory was too small.
     """
 
     fault: MachineFault | None
@@ -125,11 +119,9 @@ FAULTS = (
 
 def read_failure(reason: str) -> Failure:
     """Return the facts that a failure reason shows."""
-    own = reason
-    for quoted in _QUOTED_EXCEPTION.finditer(reason):
-        if not hasattr(errors, quoted[1]):
-            own = reason[: quoted.start(1)]
-            break
+    quoted = _QUOTED_EXCEPTION.finditer(reason)
+    starts = [match.start(1) for match in quoted if not hasattr(errors, match[1])]
+    own = reason[: starts[0]] if starts else reason
 
     def occurs(pattern: str, text: str = own) -> bool:
         return bool(pattern and re.search(pattern, text, re.IGNORECASE))

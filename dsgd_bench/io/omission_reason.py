@@ -59,11 +59,6 @@ class OmissionReason(str):
         return self.partition(": ")[2]
 
     @property
-    def is_replaced(self) -> bool:
-        """Whether another form of the trial's row trains in its place."""
-        return self == IDLE_LINKS or self.has_faster_form
-
-    @property
     def has_faster_form(self) -> bool:
         """Whether the trial has lost to its row's other group size."""
         return self.cause == "pilot" and self.endswith(CLEARLY_FASTER)

@@ -7,7 +7,7 @@ from dsgd_bench.analysis.aggregation import trial_info
 from dsgd_bench.analysis.decision.doubts import share_condition
 from dsgd_bench.analysis.display_names import Entry, name_groups, name_rows
 from dsgd_bench.analysis.metrics.run_record import TrialInfo
-from dsgd_bench.io.omission_reason import FAILURE_CAUSE, OmissionReason
+from dsgd_bench.io.omission_reason import FAILURE_CAUSE, IDLE_LINKS, OmissionReason
 from dsgd_bench.report.answer.grid import Column, OmittedForm
 from dsgd_bench.spec.trial import Trial
 
@@ -40,8 +40,9 @@ def list_untrained_rows(
     rows = []
     for trial, text in omitted:
         reason = OmissionReason.read(text)
+        is_replaced = reason == IDLE_LINKS or reason.has_faster_form
         if not trial.repeat and (
-            trial.contends or (trial.cell.role and not reason.is_replaced)
+            trial.contends or (trial.cell.role and not is_replaced)
         ):
             rows.append((trial, reason))
     return rows
