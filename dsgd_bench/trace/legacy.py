@@ -28,6 +28,9 @@ current meaning. The older schemas differ as follows:
     16 no fingerprint of the samples, and no modules besides those of import statements
     17 the trial has the texts of its plug-ins, not their hashes in `spec.source_store`
     18 no `cell.job` or `staging.transport`; one simulated node stages its messages
+    19 no trials of ``--timing-only``, withheld text arguments, `first_bucket_bytes`, or
+       `cell.job.messages` of "hook" and "sync-norm"; in the provenance, `gpus` have no
+       `driver_release` or copy rates, and `upgrade_provenance` derives further keys
 
 Up to schema 3, AD-PSGD, servers and push-sum attributed the optimizer update to
 `mixing`, and all other algorithms to `other`. Since schema 4 it is always `update`.
@@ -89,6 +92,9 @@ FIRST_PAIR_LIST_SCHEMA = 8
 MATRIX_DIMENSIONS = ("rank", "partner")
 """Dimensions of `exchanges` in schemas before `FIRST_PAIR_LIST_SCHEMA`."""
 
+FIRST_PROVENANCE_FACTS_SCHEMA, FIRST_PROVENANCE_FACTS_REVISION = 20, 7
+"""First schema, and first measurement revision, that need no `upgrade_provenance`."""
+
 Arrays = dict[str, NDArray[np.float64]]
 
 
@@ -117,8 +123,14 @@ def staleness_definition(kind: str) -> str:
     return ALGORITHMS[kind].staleness if kind in ALGORITHMS else "none"
 
 
+def upgrade_provenance(provenance: dict[str, Any]) -> None:
+    """Add the facts that schemas up to 19 have only in the wording of their texts."""
+    split_transport_reason(provenance)
+    add_workload_facts(provenance)
+
+
 def split_transport_reason(provenance: dict[str, Any]) -> None:
-    """Add the fields of `GpuTransport` that releases up to 0.15.0 have in `why`."""
+    """Add the fields of `GpuTransport` that schemas up to 19 have in `why`."""
     transport = provenance.get("gpu_transport")
     if not isinstance(transport, dict) or "ipc_failure" in transport:
         return

@@ -30,7 +30,7 @@ from dsgd_bench.io.trial_folder import (
 )
 from dsgd_bench.spec.memory import PROVENANCE_KEY
 from dsgd_bench.spec.trial import Trial
-from dsgd_bench.trace import safe_read, safe_write, time_to_target
+from dsgd_bench.trace import legacy, revision, safe_read, safe_write, time_to_target
 from dsgd_bench.trace.evaluations import Evaluations
 from dsgd_bench.trace.netcdf import NetcdfWriter
 from dsgd_bench.trace.shard import Shard
@@ -121,6 +121,9 @@ def write_trace(folder: Path, shards: dict[int, Shard], *, crashed: str = "") ->
     metadata = next(iter(shards.values())).metadata
     arrays = assemble(shards)
     trial = read_stored_trial(metadata["trial"])
+    # Shards have no schema, and an earlier release may have left them unmerged.
+    if revision.read(metadata["provenance"]) < legacy.FIRST_PROVENANCE_FACTS_REVISION:
+        legacy.upgrade_provenance(metadata["provenance"])
     limited = metadata["provenance"].get(PROVENANCE_KEY, {}).get("limited")
     with np.errstate(all="ignore"):  # divergence is a valid result
         target = time_to_target.compute(arrays, trial, interpolate=not limited)

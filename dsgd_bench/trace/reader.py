@@ -101,8 +101,8 @@ class Trace:
         self.reason = str(attributes["dsgd_reason"])
         self.fabric = str(attributes["dsgd_fabric"])
         self.provenance = _decode_json(attributes["dsgd_provenance"], dict[str, Any])
-        legacy.split_transport_reason(self.provenance)
-        legacy.add_workload_facts(self.provenance)
+        if self.schema < legacy.FIRST_PROVENANCE_FACTS_SCHEMA:
+            legacy.upgrade_provenance(self.provenance)
         self.progress = _decode_json(attributes["dsgd_progress"], dict[str, Any])
         self.counts = _decode_json(attributes["dsgd_counts"], dict[str, int])
         self.interruptions = _decode_json(

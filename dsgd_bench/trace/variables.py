@@ -2,7 +2,7 @@
 
 from dsgd_bench.fabric.columns import OTHER_COLUMN, ROW_COLUMNS, TIME_COLUMNS
 
-SCHEMA = 19
+SCHEMA = 20
 """Version of the trace format; incremented whenever readers have to change."""
 
 PER_STEP, PER_POINT, PER_RANK_AND_POINT, PER_RANK, PER_PAIR = (

@@ -43,7 +43,7 @@ from dsgd_bench.tools.history import measurement_columns
 from dsgd_bench.tools.history.run_set import RunSet
 from dsgd_bench.trace import benchmark_record, trials
 
-SCHEMA_VERSION = 10
+SCHEMA_VERSION = 11
 """Schema version of `COLUMNS`, stored as the database's ``user_version``.
 
 The earlier versions differ from later ones as follows:
@@ -58,7 +58,12 @@ The earlier versions differ from later ones as follows:
     8  as version 7
     9  hosts always have their names, and trials the source code of their plug-ins;
        no columns from `first_crossing` on, and `time_to_target` is the first crossing
+    10 no trials of trace schema 20; text arguments are not withheld, and `variables`
+       has a hash or a list of words where later versions withhold the value
 """
+
+FIRST_FILTERED_SCHEMA = 10
+"""First schema whose runs have source code only on request."""
 
 APPLICATION_ID = int.from_bytes(b"DSGD")
 """SQLite ``application_id`` that identifies a database as a dsgd-bench archive."""
@@ -168,8 +173,9 @@ def add_runs(
             )
             if name == "first_crossing":
                 connection.execute("UPDATE run SET first_crossing = time_to_target")
-        if schema < SCHEMA_VERSION:
+        if schema < FIRST_FILTERED_SCHEMA:
             _filter_earlier_runs(connection, path, policy)
+        if schema < SCHEMA_VERSION:
             connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
         return sum(_insert(connection, record, host) for record, host in records)
 

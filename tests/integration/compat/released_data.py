@@ -48,8 +48,12 @@ TRACE_FORMATS = {
     "2545db80": 17,
     "trace-18": 18,
     "trace-19": 19,
+    "trace-20": 20,
 }
-WITH_CURRENT_DEFAULTS = {"trace-19", "snapshot-10", "job-0.15.0"}
+WITH_CURRENT_DEFAULTS = {
+    *("trace-19", "snapshot-10", "job-0.15.0"),
+    *("trace-20", "snapshot-11", "commands-8"),
+}
 """The fixtures whose study files were recorded after 0.14.0."""
 
 CHECKPOINT_FORMATS = {
@@ -98,11 +102,13 @@ OTHER_FORMATS = {
         8: ("summary-8", "archive.db"),
         9: ("summary-9", "archive.db"),
         10: ("trace-18", "project.db"),
+        11: ("trace-20", "project.db"),
     },
     "bundle": {
         1: ("a1bab741", "additions.tar.gz"),
         2: ("commands-1", "bundle.tar.gz"),
         3: ("trace-18", "project.tar.gz"),
+        4: ("trace-20", "project.tar.gz"),
     },
     "efficiency file": {1: ("efficiency-1", "tiny-efficiency.csv")},
     "gathered training-loop state": {
@@ -121,6 +127,7 @@ OTHER_FORMATS = {
         8: ("snapshot-8", "queued/piloted/jobs/0001-2-ranks-pilot/trials.jsonl"),
         9: ("snapshot-9", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
         10: ("snapshot-10", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
+        11: ("snapshot-11", "queued/piloted/jobs/0001-2-ranks-sweep/trials.jsonl"),
     },
     "cluster of an offer": {1: ("cluster-1", "job.cluster.toml")},
     "machine profile": {1: ("a1bab741", "imported.json")},
@@ -136,6 +143,7 @@ OTHER_FORMATS = {
         5: ("commands-5", "results/confirmed/commands.json"),
         6: ("commands-6", "results/raced/commands.json"),
         7: ("commands-7", "results/raced/commands.json"),
+        8: ("commands-8", "results/timed/commands.json"),
     },
     "record of images": {
         1: ("15304ff8-standard", "results/images/images.json"),
@@ -184,6 +192,7 @@ OTHER_FORMATS = {
         1: ("a1bab741", "tuned.toml"),
         2: ("search-2", "tuned.toml"),
         3: ("tuned-3", "tuned.toml"),
+        4: ("tuned-4", "tuned.toml"),
     },
 }
 """Format -> version -> the commit that wrote a fixture, and the fixture's path."""
