@@ -54,6 +54,7 @@ def build_trial(changes, **keys):
     return trial, problems.make(trial.problem, trial.seed)
 
 
+@pytest.mark.filterwarnings("ignore:`torch.jit.script_method`:DeprecationWarning")
 @pytest.mark.parametrize("name", offered_jobs.JOBS)
 def test_a_right_job_is_proven(name):
     assert "It repeats your script's step within" in offer(offered_jobs.JOBS[name])
