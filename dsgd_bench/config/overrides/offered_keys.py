@@ -4,6 +4,7 @@ Each part of the measurement is dropped if an option, an override, the machine f
 the user's study describes that part.
 """
 
+import re
 from pathlib import Path
 
 from dsgd_bench.config import pinning, shipped, sweep, tuned
@@ -11,6 +12,7 @@ from dsgd_bench.config.cluster import Cluster
 from dsgd_bench.config.overrides import axes, offered_cluster
 from dsgd_bench.config.overrides.model_options import DIGITS_SECONDS
 from dsgd_bench.config.overrides.offered_cluster import OfferedCluster
+from dsgd_bench.config.overrides.slowdown_names import LARGE
 from dsgd_bench.config.sweep import Table
 from dsgd_bench.config.to_toml import format_value
 from dsgd_bench.errors import ConfigError
@@ -109,9 +111,19 @@ def _list_replaced(
         dropped += LINKS
     if cluster.bandwidth or "network.inter_node.bandwidth" in written:
         dropped += ["network.name", "network.inter_node.bandwidth"]
-    if cluster.ranks_per_node:
+    # Inside the only node of a job, no link would be used.
+    needs_nodes = offered.job.nodes == 1 and _asks_about_links(written, cluster)
+    if cluster.ranks_per_node or needs_nodes:
         dropped.append("network.ranks_per_node")
     return dropped
+
+
+def _asks_about_links(written: Table, cluster: Cluster) -> bool:
+    names = str(written.get("axes.slowdowns", "")).lower()
+    prefixes = "slowdown.links", "network.inter_node."
+    has_key = any(key.startswith(prefixes) for key in written)
+    has_rate = re.search(r"\d ?[kmgt]|bit", names)  # such as 25G or 10Mbit
+    return bool(cluster.bandwidth or has_key or has_rate or LARGE in names)
 
 
 def _fit_ranks(slow: list[int], written: Table, per_node: object) -> list[int]:
