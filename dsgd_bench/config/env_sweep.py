@@ -19,7 +19,6 @@ from dsgd_bench.config import sweep
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host.provenance import SECRET_NAME
 from dsgd_bench.io.redaction import redact_credentials
-from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import UNSET, Machine
 from dsgd_bench.spec.trial import Study
 
@@ -32,14 +31,18 @@ def read_env(table: Any) -> dict[str, str | tuple[str, ...]]:
     ConfigError
         If a value is invalid, or a list may contain a secret.
     """
+    # No message quotes a value, which may be a secret.
     if not isinstance(table, dict):
-        table = schema.read_value(table, dict[str, str], "env")
-    fixed = {name: x for name, x in table.items() if not isinstance(x, list)}
-    fixed = schema.read_value(fixed, dict[str, str], "env")
-    return {
-        name: fixed[name] if name in fixed else _read_list(name, values)
-        for name, values in table.items()
-    }
+        raise ConfigError('env must be a table: write [env], and then NAME = "value"')
+    env: dict[str, str | tuple[str, ...]] = {}
+    for name, value in table.items():
+        if isinstance(value, dict) or name == "bandwidth":
+            home = "into [links]" if name == "bandwidth" else "above the first table"
+            raise ConfigError(f"env.{name} is not a variable: move {name} {home}")
+        if not isinstance(value, str | list):
+            raise ConfigError(f"env.{name} must be a string: put its value in quotes")
+        env[name] = value if isinstance(value, str) else _read_list(name, value)
+    return env
 
 
 def _read_list(name: str, items: list[Any]) -> tuple[str, ...]:

@@ -97,7 +97,7 @@ class GpuAwareSelfTest:
         with closing(self._fabric.partition(self._host)) as node:
             failure = IpcSelfTest(node, self._gpu).run()
         if failure := next(filter(None, self._fabric.gather(failure)), None):
-            return failure.cause
+            return str(failure.cause)
         self._is_correct = True
         direct, helper = self._paths[0], self._paths[0].helper()
         # A library may mistake a new allocation for the freed one, or fail only on a

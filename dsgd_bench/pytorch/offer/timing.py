@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 import torch
@@ -35,7 +35,7 @@ LINK_SECONDS, MIN_LINK_BYTES, MAX_LINK_BYTES = 0.5, 2**20, 2**28
 LOADING, GRADIENT, UPDATE = range(3)
 
 Seconds = NDArray[np.float64]
-Mark = float | torch.cuda.Event
+Mark: TypeAlias = float | torch.cuda.Event
 
 
 class Link(NamedTuple):
@@ -91,7 +91,7 @@ class _Loop:
             self._wrappers.append(job.task.module)
         elif any(p.element_size() == 2 for p in job.trained):
             for wrapper in self._wrappers:  # the proof's conversion removed its hooks
-                wrapper.__setstate__(wrapper.__getstate__())  # type: ignore[no-untyped-call]
+                wrapper.__setstate__(wrapper.__getstate__())
 
     def drain(self, patience: float) -> None:
         """Drop the prefetched batches, which would hide a slow loader."""
@@ -203,7 +203,7 @@ def _mark(device: torch.device) -> Mark:
     """Return the time; on a GPU an event, so that the host runs ahead as usual."""
     if device.type != "cuda":
         return time.perf_counter()
-    event = torch.cuda.Event(enable_timing=True)  # type: ignore[no-untyped-call]
+    event = torch.cuda.Event(enable_timing=True)
     event.record()
     return event
 
@@ -233,7 +233,7 @@ def _time_links(timing: Timing, device: torch.device) -> None:
     if min(map(len, nodes.values())) > 1:
         group = None
         if len(nodes) > 1:
-            group, _ = distributed.new_subgroups_by_enumeration(list(nodes.values()))  # type: ignore[no-untyped-call]
+            group, _ = distributed.new_subgroups_by_enumeration(list(nodes.values()))
         timing.inside = _time_link(group, nbytes, device)
 
 

@@ -9,7 +9,7 @@ from dsgd_bench.analysis.metrics.run_record import RunMetrics, start_time
 from dsgd_bench.analysis.sweep_rows import choose_fastest, name_form, name_row
 from dsgd_bench.tools.history.regressions import ConfigKey, config_key
 
-FREE_KEYS = (
+FREE_KEYS: tuple[str, ...] = (
     *("network.", "links", "nodes", "ranks", "slowdown.ranks"),
     *("compute.device", "compute.seconds", "compute.update", "compute.accumulation"),
     *("algorithm.", "budget.", "optimizer.reference_batch", "measure.copies"),

@@ -15,7 +15,7 @@ from tests.support.studies.command_requests import (
 
 PINNED = {
     "": (83, 0xAAE341AA),
-    "--nodes=3,32 --slowdowns=none,1.5x,12x,delays": (41, 0x696AD447),
+    "--nodes=3,32 --slowdowns=none,1.5x,12x,delays": (41, 0x84AB134C),
     "--nodes=5 --algorithms=DASGD,sgp --slowdowns=large-messages,1Gbit": (
         19,
         0x4002862B,

@@ -42,7 +42,8 @@ def test_machine_has_defaults_and_rejects_invalid_keys(tmp_path):
         ("progress = 'treads'", "progress is .* one of auto, none, thread"),
         ("launcher = 'mpiexec'", "launcher is .* every item is a string"),
         ("launcher = ['mpiexec', '-n', '4']", r"launcher must contain .*\{ranks\}"),
-        ("env = { A = 1 }", "env is "),
+        ("env = { A = 1 }", "env.A must be a string"),
+        ('[env]\nbandwidth = "25G"', "env.bandwidth is not a variable"),
     ):
         path.write_text(text)
         with pytest.raises(ConfigError, match=expected_text):
@@ -80,3 +81,12 @@ def test_bandwidth_of_a_template_works_when_it_is_uncommented(name, tmp_path):
     text = (REPOSITORY / "jobs" / f"{name}.toml").read_text()
     (tmp_path / "here.toml").write_text(text.replace("# links.", "links."))
     assert read_machine(tmp_path / "here.toml").links.bandwidth >= 100e9
+
+
+@pytest.mark.parametrize("mistake", ['links.bandwidth = "25G"', "THREADS = 4"])
+def test_a_mistake_in_the_variables_shows_none_of_their_values(tmp_path, mistake):
+    path = tmp_path / "machine.toml"
+    path.write_text(f'[env]\nSERVICE = "planted"\n{mistake}\n')
+    with pytest.raises(ConfigError, match=r"env\.(links|THREADS)") as caught:
+        read_machine(path)
+    assert "planted" not in str(caught.value)

@@ -68,7 +68,7 @@ def adapt(workload: Workload, code: UserCode) -> Workload:
             return self
 
     evaluated = [layer for layer in module.modules() if not layer.training]
-    model = TrainingStep()
+    model: Any = TrainingStep()
     for name in "_modules", "_parameters", "_buffers", "_non_persistent_buffers_set":
         vars(model)[name] = vars(module)[name]  # a child's tensors would get a prefix
     vars(module).update(dict.fromkeys(("log", "log_dict"), lambda *_, **__: None))
