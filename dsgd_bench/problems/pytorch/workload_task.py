@@ -218,7 +218,10 @@ class WorkloadTask:
             ):
                 loss = self._workload.loss(self._loss_input(output), batch.target)
             source = "has a loss function that returns"
-            remedy = "return the mean over the batch as a scalar tensor"
+            remedy = (
+                "return the mean over the batch as a scalar tensor. If the model "
+                "computes the loss, wrap it in a module that returns it, and omit loss"
+            )
         is_tensor = isinstance(loss, torch.Tensor)
         if not (is_tensor and loss.numel() == 1 and loss.is_floating_point()):
             raise self._code.error(f"{source} {_describe(loss)}", remedy)

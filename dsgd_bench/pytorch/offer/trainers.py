@@ -140,9 +140,9 @@ def _read_transformers(
     if not error <= limit:
         raise code.error(
             f"has another gradient than its Trainer, by {error:.1%}",
-            "give its own or smoothed loss as Workload.of(trainer, loss=...). If the "
-            "batches differ in their number of labels, accept that trials weight them "
-            "equally: set trainer.model_accepts_loss_kwargs = False for the offer",
+            "trials weight all batches equally, so if yours differ in their number of "
+            "labels, accept that with trainer.model_accepts_loss_kwargs = False. Give "
+            "your own or a smoothed loss as Workload.of(trainer, loss=...)",
         )
     trainer.model.zero_grad()
     for buffer, values in buffers:

@@ -92,9 +92,13 @@ class Observation:
     variables: list[str] = field(default_factory=list)
 
     def format_variables(self) -> str:
-        """Return a clause on "the script" that names the `variables`, if any."""
-        names = ", ".join(self.variables[:8])
-        return f", which has set {names} after its launch" if names else ""
+        """Return a sentence that names the `variables` as a possible cause, or ""."""
+        if not self.variables:
+            return ""
+        return (
+            f". The script has also set {', '.join(self.variables[:8])} after its "
+            "launch; if that matters, set them for the launch and the sweep"
+        )
 
 
 def observe(offered: Workload, saved: Workload, source: Path) -> Observation:
@@ -137,6 +141,7 @@ def observe(offered: Workload, saved: Workload, source: Path) -> Observation:
         return Observation(failure=" after ".join([failure, *map(repr, lines[-1:])]))
     seen = Observation(**torch.load(result, weights_only=True))
     changed = {name for name, _ in os.environ.items() ^ launch.items()}
+    changed.discard("TORCHINDUCTOR_CACHE_DIR")  # PyTorch's optimizers set it
     seen.variables = sorted(changed - LAUNCHER_VARIABLES - set(seen.variables))
     return seen
 
