@@ -9,7 +9,7 @@ from dsgd_bench.analysis.comparison import ConfigSummary, split_by_condition
 from dsgd_bench.analysis.decision.verdict import Verdict
 from dsgd_bench.analysis.diagnosis.bus_bandwidth import measure_bus_bandwidth
 from dsgd_bench.analysis.diagnosis.detection import group_by_size
-from dsgd_bench.analysis.display_names import NO_SLOWDOWN
+from dsgd_bench.analysis.display_names import NO_SLOWDOWN, read_slow_links
 from dsgd_bench.analysis.job_size import JobSize
 from dsgd_bench.analysis.metrics.link_load import measure_link_rate, select_largest
 from dsgd_bench.analysis.metrics.run_record import RunMetrics, per_step
@@ -63,6 +63,8 @@ class TimingReport(StudyReport):
         return rates
 
     def _describe_cluster(self, run: RunMetrics) -> dict[str, Any]:
+        if read_slow_links(run.trial).label:  # the rates are those of other links
+            return {}
         size = JobSize(run.trial.nodes, run.trial.ranks)
         return {name: x for name, x in self._rates.get(size, {}).items() if x}
 
@@ -116,7 +118,8 @@ class TimingReport(StudyReport):
                 f"An all-reduce of {format_si(timed[0].traffic.model_bytes, 'B')} has a"
                 f" bus bandwidth, as in nccl-tests, of {', '.join(bandwidths)}."
             )
-        if not (self.diagnoses or self.simulated):
+        has_several_hosts = any(run.trial.nodes > 1 for run in self.rows)
+        if has_several_hosts and not (self.diagnoses or self.simulated):
             sentences.append("No slow host was found.")
         title = "Plain DDP, and each algorithm's fastest form without accumulation"
         return Overview(
