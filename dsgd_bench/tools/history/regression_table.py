@@ -1,6 +1,7 @@
 """Before/after table showing which configurations became faster or slower."""
 
 from collections.abc import Iterator, Sequence
+from math import isclose
 from typing import NamedTuple
 
 from dsgd_bench.analysis import labels
@@ -8,6 +9,7 @@ from dsgd_bench.analysis.aggregation import RunGroup
 from dsgd_bench.analysis.comparison import ConfigSummary, compare_configs
 from dsgd_bench.analysis.metrics.run_record import per_step
 from dsgd_bench.analysis.sweep_rows import name_form, name_row
+from dsgd_bench.report.answer.grid import name_conditions
 from dsgd_bench.report.tables.numbers import format_estimate, format_number
 from dsgd_bench.report.tables.table import ReportColumn, ReportTable, tabulate
 from dsgd_bench.tools.history.regressions import (
@@ -34,6 +36,8 @@ def group_by_study(
         study[id(change.after)] = change
     for name, study_changes in sorted(by_study.items()):
         summaries = compare_configs([change.after for change in study_changes.values()])
+        if any(x.trial.cell.row or x.trial.is_timing_only for x in summaries):
+            summaries = name_conditions(summaries)
         yield (
             name,
             [
@@ -51,7 +55,10 @@ def comparison_table(rows: Sequence[ChangeRow]) -> ReportTable:
         ReportColumn("case", "", lambda row: row.line.case, left=True),
         ReportColumn("algorithm", "", _name_algorithm, left=True),
         ReportColumn(
-            "slowdown", "", lambda row: row.line.group.first.trial.slowdown, left=True
+            "slowdown",
+            "",
+            lambda row: row.line.condition_name or row.line.trial.slowdown,
+            left=True,
         ),
         ReportColumn("time", "", _unit, left=True),
         ReportColumn(
@@ -103,7 +110,12 @@ def _unit(row: ChangeRow) -> str:
 def _format_time(change: TimeChange, group: RunGroup) -> str:
     """Return the answer's time, with the count of runs at the target if any missed."""
     if group.first.trial.is_timing_only:
-        return format_number(group.median(per_step))
+        step, earlier = group.median(per_step), change.before.median(per_step)
+        if group is not change.before and step and earlier and change.ratio:
+            scaled = earlier * change.ratio.value  # for the earlier step's samples
+            if not isclose(scaled, step, rel_tol=1e-3):
+                return f"{format_number(scaled)} (scaled)"
+        return format_number(step)
     time = group.time_to_target if change.to_target else group.time_per_epoch
     text = format_number(time.value if time else None)
     if time is not None and time.bound is not None:

@@ -1,6 +1,7 @@
 """Comparison of the step times of ``--timing-only``."""
 
 from collections.abc import Hashable, Sequence
+from dataclasses import replace
 
 from dsgd_bench.analysis.aggregation import RunGroup, pair_by_repeat
 from dsgd_bench.analysis.metrics.run_record import RunMetrics
@@ -38,7 +39,12 @@ class StepMethod(TimeMethod):
                 for x, y in blocks or [(later.per_epoch or 0, earlier.per_epoch or 0)]:
                     times.append((CensoredTime(x), CensoredTime(y)))
             paired = compare_pairs(times, comparisons=len(pairs))
-            changes.append(
-                TimeChange(old, new, False, paired.ratio if paired else None)
-            )
+            ratio = paired.ratio if paired else None
+            if ratio and old.time_per_epoch and new.time_per_epoch:
+                # The blocks give only the width: their geometric mean would count a
+                # short block as much as a long one.
+                value = new.time_per_epoch.value / old.time_per_epoch.value
+                low, high = (x / ratio.value * value for x in (ratio.low, ratio.high))
+                ratio = replace(ratio, value=value, low=low, high=high)
+            changes.append(TimeChange(old, new, False, ratio))
         return changes

@@ -117,6 +117,45 @@ def test_compare_finds_a_slower_network_in_one_run(folders, main):
         assert main("compare", folders[25], other, "--fail-above", "10%")[0] == 0
 
 
+def test_compare_divides_the_times_that_it_shows(tmp_path, main):
+    def simulate(name, *changes):
+        words = "sweep", "--ranks=4", "--algorithms=sgp", "--timing-only", "-j1"
+        main("simulate", *words, *changes, f"--results={tmp_path / name}")
+        return tmp_path / name / "sweep"
+
+    old = simulate("a", "--profile=infiniband-100")
+    slower = simulate("b", "--profile=ethernet-10", "--set=compute.seconds=0.005")
+    larger = simulate("c", "--profile=ethernet-10", "--set=compute.accumulation=2")
+    for new in slower, larger:
+        output = main("compare", old, new)[1]
+        rows = re.findall(r" ([\d.]+) +([\d.]+)( \(scaled\))? +([\d.]+) \[", output)
+        assert rows
+        for before, after, scaled, ratio in rows:
+            assert float(after) / float(before) == pytest.approx(
+                float(ratio), rel=0.012
+            )
+            assert bool(scaled) == (new is larger)
+        assert "random delays" in output
+        assert not re.search(r"(?m)^(?!FOM).*with tail", output)
+
+
+def test_no_form_accumulates_unlike_in_the_sweep():
+    def list_counts(*changes):
+        trials = db.read_study("sweep", changes).trials
+        return {x.compute.accumulation for x in trials}
+
+    assert list_counts("study.timing_only=true") == {1}
+    assert max(list_counts()) > 1
+
+
+def test_throttled_links_have_no_bus_bandwidth(tmp_path, main):
+    words = "sweep", "--ranks=2", "--algorithms=sgp", "--slowdowns=none,1Gbit", "-j1"
+    assert main("simulate", *words, "--timing-only", f"--results={tmp_path}")[0] == 0
+    rows = read_rows(tmp_path / "sweep")
+    kinds = {(x["slowdown"] == "none", bool(x["bus_bandwidth"])) for x in rows}
+    assert kinds == {(True, True), (False, False)}
+
+
 def test_a_folder_keeps_its_training_beside_the_step_times(tmp_path, main):
     words = "simulate", "sweep", *SMALL, *SHORT, "-j1", f"--results={tmp_path}"
     main(*words)
@@ -177,3 +216,4 @@ def test_the_ranks_of_an_mpi_job_time_their_steps(dsgd_bench):
     assert re.search(r"(?m)^FOM bus_bandwidth\[", output)
     assert not re.search(r"(?m)^FOM (time_to_target|winner)", output)
     assert "Step times name no winner" in output
+    assert "No slow host" not in " ".join(output.split())
