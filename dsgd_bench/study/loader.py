@@ -115,7 +115,7 @@ def read_results_folder(folder: Path, *, is_simulated: bool) -> Study:
     withdrawn, cells = list_withdrawn(folder), dict[str, CellSpec]()
     for command in command_record.read(folder):  # a trace lacks the role in a race
         cells |= {trial_id(trial): trial.cell for trial in command.list_trials()}
-    repeated = []
+    stored = []
     for place in trials.find(folder):
         trial = trials.read_trial(place) if place.path.parent == folder else None
         if trial is None or trial_id(trial) in withdrawn:
@@ -123,7 +123,9 @@ def read_results_folder(folder: Path, *, is_simulated: bool) -> Study:
         if place.omitted.exists() and not trial.benchmark:  # which decides that anew
             continue
         trial = structs.replace(trial, cell=cells.get(trial_id(trial), trial.cell))
-        repeated.append(trials.prepare_rerun(trial, place.job))
+        stored.append((trial, place.job))
+    trials.reject_incomplete(stored, folder)
+    repeated = [trials.prepare_rerun(trial, path) for trial, path in stored]
     if not repeated:
         raise ConfigError(f"{folder} has no trial to repeat: give a study file")
     wanted = [trial for trial in repeated if bool(trial.network) == is_simulated]

@@ -141,14 +141,14 @@ def test_command_exits_with_3_on_a_difference(fresh, tmp_path, command):
     assert command("verify", repack(members, tmp_path / "x.tar.gz")) == (3, "")
 
 
-def test_readme_is_markdown_with_a_working_loop(fresh, tmp_path):
+def test_readme_is_markdown_with_a_quoted_command(fresh, tmp_path):
     bundle_unpacking.unpack(fresh, tmp_path)
     readme = (tmp_path / "README.md").read_text()
     (table,) = table_parser.markdown_tables(readme)
     assert table[0].cells == ("allreduce", "asgd")
     assert "## my study's \\$HOME &amp; &lt;b>" in readme
-    loop = re.search(r"^    for trace.*?done$", readme, re.M | re.S)[0]
-    script = re.sub(r"dsgd-bench .*", 'ls "$trace"', loop)
+    folder = re.search(r"(?m)^    dsgd-bench \w+ (.*) --results again$", readme)[1]
+    script = f"ls {folder}/*/trace.h5"
     listed = subprocess.check_output(["sh", "-ec", script], cwd=tmp_path, timeout=60)
     assert len(listed.splitlines()) == 2
 
