@@ -19,6 +19,7 @@ from dsgd_bench.config import sweep
 from dsgd_bench.errors import ConfigError
 from dsgd_bench.host.provenance import SECRET_NAME
 from dsgd_bench.io.redaction import redact_credentials
+from dsgd_bench.spec import schema
 from dsgd_bench.spec.machine import UNSET, Machine
 from dsgd_bench.spec.trial import Study
 
@@ -41,7 +42,10 @@ def read_env(table: Any) -> dict[str, str | tuple[str, ...]]:
             raise ConfigError(f"env.{name} is not a variable: move {name} {home}")
         if not isinstance(value, str | list):
             raise ConfigError(f"env.{name} must be a string: put its value in quotes")
-        env[name] = value if isinstance(value, str) else _read_list(name, value)
+        if isinstance(value, list):
+            env[name] = _read_list(name, value)
+        else:
+            env |= schema.read_value({name: value}, dict[str, str], "env")
     return env
 
 

@@ -223,7 +223,12 @@ def test_node_with_one_rank_limits_the_hierarchical_all_reduce() -> None:
     assert partial / full == pytest.approx(4, rel=0.01)
 
 
-@pytest.mark.parametrize("name", PRESET_SOURCES)
+def test_pcie_limits_an_all_reduce_before_the_nic_does() -> None:
+    inside = 2 * 3 / 4 * 14e9 / 12e9
+    assert preset_seconds("pcie", 64 * 4, 14e9) == pytest.approx(inside, rel=0.01)
+
+
+@pytest.mark.parametrize("name", sorted(PRESET_SOURCES.keys() - {"pcie"}))
 def test_gpu_presets_approach_their_nic_bandwidth_on_64_nodes(name: str) -> None:
     spec, nbytes = get_preset(name), 14e9
     seconds = [preset_seconds(name, n * spec.ranks_per_node, nbytes) for n in (2, 64)]
