@@ -195,8 +195,11 @@ def _group_nccl(
     return nccl
 
 
-def describe(fabric: Fabric, device: Device) -> dict[str, Any]:
-    """Return the provenance entries for the transport and the GPUs; collective."""
+def describe(fabric: Fabric, device: Device, model_bytes: int = 0) -> dict[str, Any]:
+    """Return the provenance entries for the transport and the GPUs; collective.
+
+    Copies between GPUs are timed for a model whose size outweighs their latency.
+    """
     own = device.describe()
     if device.kind != "cpu":
         from dsgd_bench.host import affinity  # ranks on CPUs do not need it
@@ -213,10 +216,11 @@ def describe(fabric: Fabric, device: Device) -> dict[str, Any]:
             "transport_why": transport["why"],
         }
         return described | all_reduce
-    if transport["windows"] == "ipc" and len({gpu["pci"] for gpu in gpus}) > 1:
+    has_peers = transport["windows"] == "ipc" and len({x["pci"] for x in gpus}) > 1
+    if has_peers and model_bytes >= 2**20:
         from dsgd_bench.fabric.gpu.peer_rate import measure_copy_rates
 
-        gpus = fabric.gather(own | measure_copy_rates(fabric))
+        gpus = fabric.gather(own | measure_copy_rates(fabric, model_bytes))
     kinds = {
         f"{g['name']}, CuPy {g['cupy']}, {g['platform']} {g['runtime']}" for g in gpus
     }

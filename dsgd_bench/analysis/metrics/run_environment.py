@@ -21,7 +21,8 @@ class GpuSharing(msgspec.Struct, frozen=True):
     """The GPU of one rank: the ranks on it, CUDA MPS use, platform and affinity.
 
     The rates, in bit/s, are those of a copy from another GPU and from the host. They
-    are 0 unless the ranks used CUDA IPC between several GPUs.
+    are 0 unless the ranks used CUDA IPC between several GPUs, for a model of 1 MiB
+    or more.
     """
 
     ranks: int

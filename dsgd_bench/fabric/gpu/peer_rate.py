@@ -12,31 +12,32 @@ from dsgd_bench.arrays import cuda, memory
 from dsgd_bench.fabric.base import Fabric
 from dsgd_bench.fabric.gpu.window import GpuWindow
 
-COPY_BYTES, REPEATS = 2**24, 3
+MAX_COPY_BYTES, REPEATS = 2**24, 3
 
 
-def measure_copy_rates(fabric: Fabric) -> dict[str, float]:
+def measure_copy_rates(fabric: Fabric, model_bytes: int) -> dict[str, float]:
     """Return the bit/s from the slowest peer and from the host; collective.
 
-    The ranks are on one host, and all copy at once, as in a step.
+    The ranks are on one host, and all copy at once, as in a step. The window holds at
+    most two models, so it fits wherever the algorithm's vectors will.
     """
-    window = GpuWindow(fabric, COPY_BYTES, np.uint8)
-    out = np.empty_like(window.local)
+    nbytes = min(model_bytes, MAX_COPY_BYTES)
+    window = GpuWindow(fabric, 2 * nbytes, np.uint8)
 
     def measure(source: Any) -> float:
         seconds = []
         fabric.barrier()
         for _ in range(REPEATS):
             started = fabric.now()
-            cuda.copy(source, out)
+            cuda.copy(source[:nbytes], window.local[nbytes:])
             seconds.append(fabric.now() - started)
-        return 8 * COPY_BYTES / min(seconds)
+        return 8 * nbytes / min(seconds)
 
     peer_rates = []
     for hop in range(1, fabric.size):
         peer_rates.append(
             measure(window.within_reach((fabric.rank + hop) % fabric.size))
         )
-    bus_rate = measure(memory.empty_pinned_like(out))
+    bus_rate = measure(memory.empty_pinned_like(window.local[nbytes:]))
     window.free()
     return {"peer_rate": min(peer_rates), "bus_rate": bus_rate}

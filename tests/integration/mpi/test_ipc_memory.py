@@ -150,10 +150,9 @@ def test_the_rates_of_the_slowest_peer_and_of_the_bus_are_measured(
     timed = SimpleNamespace(now=lambda: clock[0], rank=fabric.rank, size=fabric.size)
     timed.barrier, timed.gather = fabric.barrier, fabric.gather
     timed.nodes = fabric.nodes
-    monkeypatch.setattr(peer_rate, "COPY_BYTES", 100)
     monkeypatch.setattr(
         peer_rate.cuda, "copy", lambda *_: clock.insert(0, clock[0] + next(seconds))
     )
-    rates = peer_rate.measure_copy_rates(timed)
+    rates = peer_rate.measure_copy_rates(timed, 100)
     device.close()
     assert rates == {"peer_rate": 200.0, "bus_rate": 1600.0}

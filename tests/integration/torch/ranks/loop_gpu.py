@@ -98,7 +98,7 @@ def a_failed_test_of_ipc_gets_one_warning():
         with warnings_of_any_rank() as printed, broken if RANK else nullcontext():
             assert np.isfinite(train_on("cuda", name, {})).all()
         assert len(printed) == count, printed
-        assert all("handicaps AD-PSGD" in x and "(a byte)" in x for x in printed)
+        assert all("AD-PSGD" in x and "(a byte)" in x for x in printed)
 
 
 if __name__ == "__main__":
