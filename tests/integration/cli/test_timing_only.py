@@ -31,6 +31,7 @@ def without_figures():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dsgd_bench.report.report.find_spec", lambda _: None)
         patch.setenv("DSGD_BENCH_SIMULATED_SEEDS", "0")
+        patch.setenv("COLUMNS", "200")  # a narrow terminal splits the tables
         yield
 
 
