@@ -132,6 +132,10 @@ def test_a_command_of_the_manual_has_the_trials_of_its_keys(
             assert dispatch.main(["new", kind, name]) == 0
     if "--size large" in line:  # its images would be downloaded
         words += ["--set=problem.data=generated", "--set=problem.samples=2000"]
+    if line.endswith("simulate sweep --workload job.py:make"):  # an offer measures it
+        words += ["--gradient-time=4ms"]
+    if "slurm-gpu" in line:  # its GPUs would need CuPy
+        words += ["--set=compute.device=cpu"]
     request = parse_request(*words)
     expected = resolve(request).study
     start, options = db.run, {"machine": request.cluster.machine}
